@@ -1,6 +1,7 @@
 // @ts-check
 // Recent writes: the page that lists them, and the short list next to the keys of a folder.
 
+import { ADMIN_HASH, adminChangesView } from "./admin-changes.js";
 import { hashOf, keyHashOf, secret } from "./api.js";
 import { $, button, element, make, redraw, toast } from "./dom.js";
 import { accessorOf } from "./history.js";
@@ -151,6 +152,9 @@ function writesTable(prefix, filters, writes) {
  * @param {URLSearchParams} parameters
  */
 export async function changesView(prefix, parameters) {
+  const isAdmin = parameters.get("of") === "admin";
+  $("changes-filters").hidden = isAdmin;
+  if (isAdmin) return adminChangesView(parameters);
   const { until = "", author = "", kind = "", fold = "" } = Object.fromEntries(parameters);
   const filters = { until, author, kind, fold };
   drawFilters(prefix, filters);
@@ -179,6 +183,7 @@ export async function changesView(prefix, parameters) {
   return {
     title: prefix || "Changes",
     parent: prefix && ["#changes", "Changes"],
+    actions: [link(ADMIN_HASH, "ACLs, quotas and maintenance")],
     filter: "Filter, or press Enter for a key prefix",
     /** @param {string} typed */
     onEnter(typed) {

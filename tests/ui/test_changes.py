@@ -334,3 +334,23 @@ async def test_restore_of_fifty_thousand_keys_can_be_stopped_and_continued(
             assert await response.json() == 50_000
         assert await site.values("a/0 a/49999") == ["0", "49999"]
         await tab.open("about:blank")
+
+
+async def test_administrative_changes_are_listed_with_their_differences(site: Site) -> None:
+    tab, quota = site.tab, f"{site.url}/quotas/{site.prefix}<i>/"
+    for keys in (5, 7):
+        async with site.nodes.session.put(f"{quota}?keys={keys}") as response:
+            assert response.ok
+    await tab.set_viewport(900)
+    await tab.open(f"{site.url}/ui/#changes")
+    await tab.click("#page-actions a")
+    await site.wait_for_text("update quota")
+    assert await tab.run("document.getElementById('changes-filters').hidden")
+    assert (await tab.texts(".admin-changes code"))[0] == f"{site.prefix}<i>/"
+    await tab.click(".admin-changes summary")
+    await site.wait_for_text("KeysMax: 7")
+    assert "KeysMax: 5" in await tab.texts(".admin-changes .removed")
+    await tab.click(".admin-groups a[href$=Logins]")
+    await site.wait_for_text("No changes were found.")
+    async with site.nodes.session.delete(quota) as response:
+        assert response.ok
