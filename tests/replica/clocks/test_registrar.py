@@ -259,9 +259,9 @@ def test_removed_member_is_deregistered_despite_an_update_in_flight() -> None:
     before = log.last_index
     writes.hold = True
     leader.replica.remove_member(cluster.machines[2].record.node_id, lambda _value, _error: None)
-    cluster.until(lambda: log.last_index == before + 2)
+    cluster.until(lambda: log.last_index == before + 3)  # the removal, its record and the update
     writes.release(1)
-    cluster.until(lambda: log.commit_index == before + 1)
+    cluster.until(lambda: log.commit_index == before + 2)
     cluster.run(1.0)  # the leader scans for former members while that update is in flight
     writes.hold = False
     writes.release()

@@ -196,18 +196,18 @@ def test_rejected_change_does_not_block_the_next_one() -> None:
     tried: list[str] = []
 
     def changes(_now: float) -> list[tuple[str, NodeId, object]]:
-        return [("a", NodeId("a"), 1), ("b", NodeId("b"), 2), ("c", NodeId("c"), 3)]
+        return [(name, NodeId(name), raft.membership.with_ban(name, 1)) for name in "abc"]
 
-    def propose(membership: int) -> object:
-        tried.append(str(membership))
-        if membership == 1:
+    def propose(membership) -> object:
+        tried.append(membership.kept_out[0][0])
+        if tried == ["a"]:
             raise MembershipRefused("no")
         return raft.log.last
 
     manager._changes = changes  # type: ignore[method-assign, assignment]
     raft.propose_membership = propose  # type: ignore[method-assign, assignment]
     manager.run(0.0)
-    assert tried == ["1", "2"]
+    assert tried == ["a", "b"]
 
 
 def test_join_interrupted_by_a_leader_change_is_completed_by_the_next_leader() -> None:

@@ -44,6 +44,23 @@ def test_tokens_are_created_and_replaced(terminal: Terminal) -> None:
             assert "key:write" in terminal.fail(f"{put} shop/rate 1")
 
 
+def test_edited_policy_and_maintenance_are_traced(terminal: Terminal) -> None:
+    terminal.start_secure_cluster()
+    rules = 'echo \'key_prefix "shop/" {{ policy = "{}" }}\' | kvnode acl policy {} --name shop --rules -'
+    terminal.run(rules.format("write", "create"))
+    token = "kvnode acl token create --description 'deploy job' --policy-name global-management"
+    as_job = f"--token {secret_in(terminal.run(token))}"
+    terminal.run(f"{rules.format('read', 'update')} {as_job}")
+    one_node = "--http-addr ${KVNODE_HTTP_ADDR%%,*}"
+    terminal.run(f"kvnode services register --name web --id web-2 --address 10.0.0.7 {one_node}")
+    terminal.run(f"kvnode maint --enable --service web-2 --reason 'new kernel' {as_job} {one_node}")
+    with Page("docs/operations/changes.md") as page:
+        listed = terminal.follow(page.next("--since 2h"), varying=r"471\d")
+        (index,) = re.findall(r"(?m)^(\d+) .* update policy", listed)
+        terminal.follow(page.next("--old-rules").edited("4711", index))
+        assert '"write"' in terminal.run("kvnode acl policy read --name shop")
+
+
 def test_lost_management_token_is_replaced(terminal: Terminal) -> None:
     page = Page("docs/operations/acls.md")
     bootstrap = page.inline("kvnode acl bootstrap")

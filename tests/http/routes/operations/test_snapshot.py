@@ -232,9 +232,9 @@ async def test_only_a_large_state_is_encoded_twice(
 ) -> None:
     genuine, started = snapshot.state_chunks, []
 
-    def counted(*args: Any) -> Any:
+    def counted(*args: Any, **options: Any) -> Any:
         started.append(args)
-        yield from genuine(*args)
+        yield from genuine(*args, **options)
 
     monkeypatch.setattr(snapshot, "state_chunks", counted)
     monkeypatch.setattr(snapshot, "RETAINED_BYTES_MAX", retained_max)
@@ -394,10 +394,10 @@ async def test_save_fails_if_a_restore_replaces_its_data(
     begun, go_on = threading.Event(), threading.Event()
     genuine = snapshot.state_chunks
 
-    def slow(*args: Any) -> Any:
+    def slow(*args: Any, **options: Any) -> Any:
         begun.set()
         go_on.wait(10)
-        yield from genuine(*args)
+        yield from genuine(*args, **options)
 
     monkeypatch.setattr(snapshot, "state_chunks", slow)
     saving = asyncio.create_task(get(node))
@@ -416,10 +416,10 @@ async def test_cancelled_save_fails_with_an_explanation(
     genuine = snapshot.state_chunks
     passes = count(1)
 
-    def cancelling(view: Any, datacenter: str) -> Any:
+    def cancelling(view: Any, *args: Any, **options: Any) -> Any:
         if next(passes) == cancelled_pass:
             view._snapshot.cancel("the backup was cancelled")
-        yield from genuine(view, datacenter)
+        yield from genuine(view, *args, **options)
 
     monkeypatch.setattr(snapshot, "state_chunks", cancelling)
     monkeypatch.setattr(snapshot, "RETAINED_BYTES_MAX", 0)

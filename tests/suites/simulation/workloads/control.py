@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 
+from kvnode.store.commands.admin_changes import RecordChange
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import (
     EVENTS_KEPT,
@@ -35,7 +36,7 @@ class Control(Workload):
     """Checks user events and autopilot configuration updates."""
 
     name = "control"
-    commands = (AutopilotSet, EventFire, RecordBackup, RecordUse)
+    commands = (AutopilotSet, EventFire, RecordBackup, RecordChange, RecordUse)
     weights = (0.0, 0.0, 1.0, 3.0)
 
     def __init__(self, bench: Bench) -> None:
