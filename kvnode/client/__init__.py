@@ -29,7 +29,8 @@ Guarantees:
 resumes from its position at the next address, without omissions or duplicates.
 
 Undo, rollback and import share one mechanism (``undo``): ``planning/`` reads two states, ``differences``
-compares them, and ``applying`` writes the result with compare-and-set.
+compares them, and ``applying`` writes the result with compare-and-set. ``promoting`` saves an import's
+plan for review, and applies it later.
 
 The logic exists once, as coroutines that wait only through ``concurrency/`` and send through ``network/``.
 Under asyncio they use aiohttp. ``SyncKvnodeClient`` runs them in the calling thread, where they use plain

@@ -68,7 +68,7 @@ class Source:
             ValueError: A file is invalid or ambiguous.
             OSError: A file cannot be read.
         """
-        from kvnode.client.planning.files import read_files
+        from kvnode.client.source_files import read_files
 
         return cls.of(read_files(paths, file_format, document, variables, ini_dialect))
 

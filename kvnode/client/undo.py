@@ -79,7 +79,7 @@ class Undo:
             BadPlan: The plan is too large to be atomic, or sets a TTL.
             ValueTooLarge: It would exceed a quota.
         """
-        from kvnode.client.planning.promoting import save_plan
+        from kvnode.client.promoting import save_plan
 
         return (await save_plan(self.requester, plan, path)).id
 
@@ -92,8 +92,8 @@ class Undo:
             StalePlan: The target has changed since the plan.
             BadPlan: The file was edited or truncated, or is for another cluster.
         """
-        from kvnode.client.planning.promoting import SavedPlanWriter
         from kvnode.client.planning.saved import SavedPlan
+        from kvnode.client.promoting import SavedPlanWriter
 
         return await SavedPlanWriter(self.requester, SavedPlan.read(path)).run()
 

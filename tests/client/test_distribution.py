@@ -20,8 +20,11 @@ CLIENT = ROOT / "packages/client"
 
 PROGRAM = """
 import sys, kvnode.client, kvnode.replicated
-from kvnode.client import ClientTls, SyncKvnodeClient
+from kvnode.client import ClientTls, Source, SyncKvnodeClient
 ClientTls().context()
+with open("a.toml", "w") as file:
+    file.write("a = 1")
+assert Source.from_files("a.toml").pairs["a"].text == "1"
 with SyncKvnodeClient(sys.argv[1]) as kv, kv.lock("client-only"):
     kv.put("from", "client")
     print(kv.get("from").value.decode(), kvnode.client.__file__)

@@ -20,8 +20,8 @@ from kvnode.cli.keys.undo_hint import command_line, common_folder
 from kvnode.cli.output import Output, OutputOption, emit_json, fail, finish, print_message
 from kvnode.cli.streams import is_outcome_unknown, one_line
 from kvnode.client import Applied, KvnodeClient, Revision
-from kvnode.client.planning.promoting import SavedPlanWriter, check_quotas
 from kvnode.client.planning.saved import SavedPlan
+from kvnode.client.promoting import SavedPlanWriter, check_quotas
 from kvnode.errors import KvnodeError, StalePlan
 
 STALE: Final = 4

@@ -62,8 +62,8 @@ from kvnode.cli.output import (
 from kvnode.cli.watching.prefixes import narrow_to_folder, relative_items, resolve_prefix
 from kvnode.client import Applied, KvnodeClient, KVPair, Plan, Source
 from kvnode.client.client import Consistency
-from kvnode.client.planning.promoting import check_quotas, save_plan
 from kvnode.client.planning.sources import read_present, sees_all
+from kvnode.client.promoting import check_quotas, save_plan
 from kvnode.client.routes import kv_path
 from kvnode.errors import BadRequest, RemoteProtocolError
 from kvnode.formats import FileFormat, Item, write
