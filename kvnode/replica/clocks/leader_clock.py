@@ -66,6 +66,8 @@ class LeaderClock:
         self.outage_ended = -math.inf
         self._served_at = -math.inf
         """The last time at which this node knew a leader, and as the leader could serve renewals."""
+        self._resumed_at = -math.inf
+        """The end of a gap in ``_served_at``. A follower cannot tell its own pause from an outage."""
         self._advanced_at = 0.0
         self._applied = 0
         """The store's applied index at the previous tick."""
@@ -98,6 +100,8 @@ class LeaderClock:
         self.follow()
         node, time = self._node, self._node.scheduler.time()
         if self.term is None and node.raft.leader_id is not None:
+            if OUTAGE_MIN_S < time - self._served_at < math.inf:
+                self._resumed_at = time
             self._served_at = time
         if self.term is None or not node.raft.has_term_commit:
             return
@@ -106,8 +110,9 @@ class LeaderClock:
         if self._is_stopped:
             return
         if time - self._served_at > OUTAGE_MIN_S:
-            self.outage_ended = self.now
-        self._served_at = time
+            self._resumed_at = time
+        self.outage_ended = max(self.outage_ended, self.now - (time - self._resumed_at))
+        self._served_at, self._resumed_at = time, -math.inf
         for timers in self._timers:
             timers.run()
 

@@ -129,6 +129,33 @@ def test_clients_get_a_short_time_to_renew_after_an_outage():
     assert expiry(cluster, b"renewed") == pytest.approx(renewed, abs=0.5)
 
 
+@pytest.mark.parametrize(("led_s", "grace_s"), [(0, GRACE_S), (10, GRACE_S - 10)])
+def test_pause_of_all_nodes_is_an_outage_for_the_next_leader_too(led_s, grace_s):
+    cluster = started()
+    cluster.run(2)
+    put(cluster, 60)
+    for machine in cluster.machines:
+        machine.clock.pause()
+    cluster.run(100)
+    for machine in cluster.machines:
+        machine.clock.resume()
+    cluster.run(led_s)
+    cluster.machines[0].kill()
+    killed = cluster.world.now
+    assert expiry(cluster) == pytest.approx(killed + grace_s, abs=LATE_S)
+
+
+def test_earlier_pause_of_the_next_leader_gives_no_grace():
+    cluster = started()
+    deadline = put(cluster, 50)
+    cluster.machines[1].clock.pause()
+    cluster.run(10)
+    cluster.machines[1].clock.resume()
+    cluster.run(38)
+    cluster.transfer_leadership_to(1)
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
 def test_full_volume_is_an_outage():
     cluster = started(1)
     put(cluster, 50)
