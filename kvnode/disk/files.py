@@ -82,6 +82,10 @@ class File(Protocol):
         """Return the file's length in bytes."""
         ...
 
+    def is_unlinked(self) -> bool:
+        """Return whether the file has no name any more, because it was deleted or replaced."""
+        ...
+
     def close(self) -> None:
         """Close the file without syncing it. Idempotent."""
         ...
@@ -211,6 +215,17 @@ class OsFile:
         """Return the file's length in bytes."""
         with _TranslateErrors("stat", self.path):
             return os.fstat(self._fd).st_size
+
+    def is_unlinked(self) -> bool:
+        """Return whether the file has no name any more, because it was deleted or replaced."""
+        with _TranslateErrors("stat", self.path):
+            own = os.fstat(self._fd)
+            if own.st_nlink:
+                return False
+            try:  # some file systems count no links
+                return not os.path.samestat(own, os.stat(self.path))
+            except FileNotFoundError:
+                return True
 
     def close(self) -> None:
         """Close the file without syncing it. Idempotent."""

@@ -20,7 +20,7 @@ from zlib import crc32
 from kvnode.disk.atomic_file import TEMPORARY
 from kvnode.disk.files import SECTOR, File, FileSystem
 from kvnode.disk.log_format import NOWHERE, LogEnd
-from kvnode.disk.lost_files import copy_back
+from kvnode.disk.lost_files import copy_back, is_lost
 from kvnode.errors import CorruptLog, InvariantBroken
 from kvnode.raft.types import HardState, NodeId, Term
 
@@ -110,9 +110,9 @@ class HardStateFile:
             self._write(_Copy(self._number + 1, state, log_end))
 
     def restore(self, fs: FileSystem, directory: str) -> None:
-        """Write the file again if it was deleted. The caller syncs the directory."""
+        """Write the file again if it was deleted or replaced. The caller syncs the directory."""
         path = f"{directory}/{HARD_STATE_NAME}"
-        if not fs.exists(path):
+        if is_lost(fs, self._file, path):
             deleted, self._file = self._file, copy_back(fs, self._file, path, path + TEMPORARY)
             deleted.close()
 

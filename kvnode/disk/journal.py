@@ -179,6 +179,8 @@ class JournalCore:
     def _restore_files(self) -> None:
         """A failure does not stop the node, whose descriptors may hold the only copy of the log."""
         self._check()
+        with contextlib.suppress(DiskFailed):  # a missing lock file does not delay the restoration
+            self._check_path()
         with contextlib.suppress(DiskFailed):
             if not self._fs.exists(self._directory):
                 self._check_path()
@@ -309,8 +311,8 @@ def open_journal(
         fresh: Whether this node has never had a journal. If False, a missing directory is an error
             (RC-50).
         check: Raises if another process has taken over the directory.
-        check_path: Raises if the parent's path no longer leads to this node's data directory, so that a
-            missing ``directory`` must not be created again.
+        check_path: Raises if the parent's path no longer leads to this node's data directory, so that
+            nothing must be restored there.
 
     Returns:
         The journal and its contents, all of which are durable.

@@ -11,6 +11,15 @@ from kvnode.errors import DiskFull
 _STEP_BYTES: Final = 1 << 20
 
 
+def is_lost(fs: FileSystem, file: File, path: str) -> bool:
+    """Return whether a start would miss the writes to ``file``, which belongs at ``path``.
+
+    The path alone does not show that. A file that was moved away is restored, and is outdated if it is
+    then moved back over its copy.
+    """
+    return not fs.exists(path) or file.is_unlinked()
+
+
 def copy_back(
     fs: FileSystem, source: File, path: str, temporary: str, reserve_bytes: int = 0
 ) -> File:

@@ -11,7 +11,7 @@ from contextlib import closing
 from dataclasses import dataclass
 
 from kvnode.disk.atomic_file import TEMPORARY
-from kvnode.disk.base_file import BASE_NAME, BaseRecord, read_base, write_base
+from kvnode.disk.base_file import BASE_NAME, BaseRecord, encode_base, read_base, write_base
 from kvnode.disk.files import SECTOR, File, FileSystem
 from kvnode.disk.log_format import (
     ENTRY_BYTES_MAX,
@@ -25,7 +25,7 @@ from kvnode.disk.log_format import (
     frame_bytes,
     scan,
 )
-from kvnode.disk.lost_files import copy_back
+from kvnode.disk.lost_files import copy_back, is_lost
 from kvnode.disk.spare_segment import SpareSegment
 from kvnode.errors import CorruptLog, DiskFull, InvariantBroken
 from kvnode.ports import LogBase
@@ -196,7 +196,7 @@ class SegmentedLog:
             file.close()
 
     def restore(self) -> None:
-        """Write the deleted files again. The caller syncs the directory.
+        """Write the deleted and replaced files again. The caller syncs the directory.
 
         Raises:
             DiskFailed: Some files are still missing. The log remains usable.
@@ -204,13 +204,21 @@ class SegmentedLog:
         fs = self._fs
         if not fs.exists(self._spare.path):
             self._spare.close()
-        if not fs.exists(f"{self._directory}/{BASE_NAME}"):
+        if self._is_base_lost():
             write_base(fs, self._directory, self._record)
         for path, file in list(self._files.items()):
-            if not fs.exists(path):
+            if is_lost(fs, file, path):
                 self._files[path] = copy_back(fs, file, path, path + TEMPORARY)
                 self._file = self._files[self._live[-1].path]
                 file.close()
+
+    def _is_base_lost(self) -> bool:
+        if not self._fs.exists(f"{self._directory}/{BASE_NAME}"):
+            return True
+        try:
+            return encode_base(read_base(self._fs, self._directory)) != encode_base(self._record)
+        except CorruptLog:  # the background verification reports it
+            return False
 
     # ------------------------------------------------------------------ writing
 

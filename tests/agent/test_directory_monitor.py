@@ -17,7 +17,7 @@ import pytest
 from kvnode.config import Config
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
-from kvnode.disk.journal import Roll, Save, open_journal
+from kvnode.disk.journal import Compact, Restore, Roll, Save, open_journal
 from kvnode.disk.lock import DirectoryLock
 from kvnode.disk.restart_check import RestartCheck
 from kvnode.disk.rocks import RocksEngine
@@ -308,3 +308,35 @@ def test_file_is_not_restored_into_the_last_free_space(tmp_path):
         assert not table.exists()
         engine.restore_files()
         assert table.exists()
+
+
+@pytest.mark.parametrize("pattern", ["*.seg", "hard_state", "base"])
+def test_file_that_is_moved_back_over_its_restored_copy_loses_no_write(tmp_path, pattern):
+    path = tmp_path / "raft"
+    entries = [Entry(index=n, term=1, kind=EntryKind.COMMAND, data=b"x") for n in range(1, 5)]
+    journal, empty = open_journal(OsFileSystem(), str(path), fresh=True)
+    with closing(journal):
+        journal.run([Save(HardState(1, None), entries[:1]), Roll(), Save(None, entries[1:2])])
+        file = max(path.glob(pattern))
+        file.rename(tmp_path / "aside")
+        base = empty.base._replace(last=entries[0].id)
+        journal.run([Restore(), Save(HardState(2, "n"), entries[2:3]), Compact(base)])
+        (tmp_path / "aside").rename(file)
+        journal.run([Restore(), Save(HardState(3, "n"), entries[3:])])
+        inodes = {each: each.stat().st_ino for each in path.iterdir()}
+        journal.run([Restore()])
+        assert inodes == {each: each.stat().st_ino for each in path.iterdir()}
+    journal, recovered = open_journal(OsFileSystem(), str(path), fresh=False)
+    journal.close()
+    assert (recovered.hard_state, recovered.entries) == (HardState(3, "n"), entries[1:])
+
+
+def test_journal_restores_nothing_into_a_new_directory_at_its_path(tmp_path):
+    path = tmp_path / "data"
+    with closing(DataDir.open(str(path), "old")) as old, closing(old.open_journal()[0]) as journal:
+        journal.run([Roll()])
+        path.rename(tmp_path / "aside")
+        with closing(DataDir.open(str(path), "new")) as new, closing(new.open_journal()[0]):
+            files = sorted(path.glob("raft/*"))
+            journal.restore_if_modified()
+            assert sorted(path.glob("raft/*")) == files

@@ -395,5 +395,8 @@ class _SimFile:
         self._check()
         return len(self._inode.data)
 
+    def is_unlinked(self) -> bool:
+        return not self._disk.exists(self.path)
+
     def close(self) -> None:
         self._closed = True
