@@ -9,7 +9,7 @@ import random
 import socket
 import time
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AsyncExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -170,6 +170,7 @@ class Agent:
         self._stack = AsyncExitStack()
         """Stops the components in reverse order."""
         self._registrations: SavedRegistrations | None = None
+        self._file_restorers: list[Callable[[], Awaitable[None]]] = []
         self._process = process
         self._replica: Replica | None = None
         self._outage: OutageMonitor | None = None
@@ -237,8 +238,8 @@ class Agent:
             await self._keep_running(
                 sample_activity(self._activity, replica, http.recorder), "activity"
             )
-            await self._start_verification(disk, replica)
             await self._start_registrations(disk.data_dir, replica, monitors.checks)
+            await self._start_verification(disk, replica)
             await self._start_tasks(replica, api, ownership)
             for probe in probes.values():
                 await probe.resume(http.make_protocol)
@@ -401,6 +402,9 @@ class Agent:
     async def _build_access(self, replica: Replica, data_dir: DataDir) -> None:
         acls = InheritedAcls(replica, self._config, data_dir.path)
         self._access = acls.access
+        self._file_restorers.append(acls.restore_file)
+        if acls.access is not None:
+            self._file_restorers.append(acls.access.agent_tokens.restore_file)
         await self._keep_running(acls.run(), "inherited ACLs")
 
     def _build_monitors(self, replica: Replica, files: FileBounds) -> _Monitors:
@@ -501,10 +505,12 @@ class Agent:
         scripts = checks.scripts if config.enable_local_script_checks else None
         services = ConfiguredServices(replica, name, data_dir.path, self._definitions, scripts)
         self._services = services
+        self._file_restorers.append(services.restore_file)
         await self._keep_running(services.run(), "configured services")
         # A pod that returns after a scale-down has no clients.
         if not config.kubernetes_statefulset:
             self._registrations = SavedRegistrations(replica, name, data_dir.path, services)
+            self._file_restorers.append(self._registrations.restore_file)
             await self._keep_running(self._registrations.run(), "saved registrations")
 
     async def _start_tasks(
@@ -600,7 +606,9 @@ class Agent:
         log = partial(scrub_log, OsFileSystem(), disk.data_dir.path, disk.journal.extents)
         store = EngineVerifier()
         replica.storage.scrubber.start(lambda: chain(log(), store.scrub(engine_of(replica))))
-        directory = DirectoryMonitor(disk.data_dir, disk.journal, disk.engines, replica)
+        directory = DirectoryMonitor(
+            disk.data_dir, disk.journal, disk.engines, replica, self._file_restorers
+        )
         await self._keep_running(directory.run(), "directory monitor")
 
     async def _start_dns(self, replica: Replica) -> None:

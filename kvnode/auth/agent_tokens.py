@@ -55,12 +55,19 @@ class AgentTokens:
             if self._directory:
                 merged = self._persisted | {kind: secret}
                 persisted = {name: value for name, value in merged.items() if value}
-                data = json.dumps(persisted).encode()
-                await asyncio.to_thread(
-                    write_atomically, OsFileSystem(), self._directory, FILE, data
-                )
+                await asyncio.to_thread(self._write, persisted)
                 self._persisted = persisted
             self.secrets[kind] = secret
+
+    async def restore_file(self) -> None:
+        """Persist the secrets again if their file was deleted."""
+        path = f"{self._directory}/{FILE}"
+        async with self._saving:
+            if self._persisted and not await asyncio.to_thread(OsFileSystem().exists, path):
+                await asyncio.to_thread(self._write, self._persisted)
+
+    def _write(self, persisted: dict[str, str]) -> None:
+        write_atomically(OsFileSystem(), self._directory, FILE, json.dumps(persisted).encode())
 
 
 def _read(path: Path) -> dict[str, str]:

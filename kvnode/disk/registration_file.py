@@ -18,7 +18,7 @@ import msgpack
 
 from kvnode.disk.atomic_file import write_atomically
 from kvnode.disk.files import OsFileSystem
-from kvnode.errors import CorruptLog
+from kvnode.errors import CorruptLog, DiskFull
 
 FILE: Final = "registrations"
 APPENDED_FILE: Final = "registrations-appended"
@@ -86,6 +86,18 @@ class RegistrationFile:
             self._written = None
             self._append(saved.commands[count:])
             self._written = saved
+
+    def restore(self) -> None:
+        """Store the last content again if one of its files was deleted."""
+        saved, checksum = self._written, self._checksum
+        paths = [self.path, self._appended_path] if self._appended_bytes else [self.path]
+        if saved is not None and not all(self._files.exists(str(path)) for path in paths):
+            self._written = None
+            try:
+                self.replace(saved)
+            except DiskFull:  # the files are unchanged
+                self._written, self._checksum = saved, checksum
+                raise
 
     def _append(self, commands: list[bytes]) -> None:
         data = bytearray()

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import threading
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
@@ -59,6 +60,9 @@ class ConfiguredServices:
         self._node = node
         self._directory = directory
         self._definitions = definitions
+        self._recorded: list[Named] = []
+        """The content of the file."""
+        self._file_lock = threading.Lock()
         self._changed = asyncio.Event()
         self._invalid: set[Named] = set()
         """The definitions that this node or the cluster has rejected."""
@@ -247,8 +251,22 @@ class ConfiguredServices:
             return set()
 
     def _write_configured_ids(self, named: Iterable[Named]) -> None:
-        data = json.dumps(sorted(named)).encode()
+        with self._file_lock:
+            self._recorded = sorted(named)
+            self._write_file()
+
+    def _write_file(self) -> None:
+        data = json.dumps(self._recorded).encode()
         write_atomically(OsFileSystem(), self._directory, FILE, data)
+
+    async def restore_file(self) -> None:
+        """Record the configured IDs again if their file was deleted."""
+        await asyncio.to_thread(self._write_if_missing)
+
+    def _write_if_missing(self) -> None:
+        with self._file_lock:
+            if self._recorded and not OsFileSystem().exists(f"{self._directory}/{FILE}"):
+                self._write_file()
 
 
 def registration_of(definition: Definition, node: str, scripts: Scripts | None = None) -> Register:

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvnode.agent.tasks.metrics import engine_of
 from kvnode.conditions import Severity, declare
@@ -38,6 +38,14 @@ _RESTART_WOULD_FAIL: Final = declare(
 )
 
 
+class _Examination(NamedTuple):
+    obstacle: str
+    has_changed: bool
+    """Whether the entries of a directory have changed since the last examination."""
+    may_restore: bool
+    """Whether the path still leads to this process's directory."""
+
+
 class DirectoryMonitor:
     """Examines the directory of one node whenever its entries change, and at intervals."""
 
@@ -47,7 +55,10 @@ class DirectoryMonitor:
         journal: ThreadJournal,
         engines: RocksEngineFactory,
         replica: Replica,
+        restorers: Sequence[Callable[[], Awaitable[None]]],
     ) -> None:
+        """Each of ``restorers`` writes a component's small file again if it is missing."""
+        self._restorers = restorers
         self._data_dir = data_dir
         self._journal = journal
         self._engines = engines
@@ -67,20 +78,28 @@ class DirectoryMonitor:
         submit = self._replica.node.worker.submit
         while True:
             await asyncio.sleep(POLL_S)
-            obstacle = await wait_for(partial(submit, self._examine_if_due))
-            if obstacle:
+            found = await wait_for(partial(submit, self._examine_if_due))
+            if found is None:
+                continue
+            if found.may_restore:
+                self._replica.storage.housekeeper.purges.restore_record()
+                for restore in self._restorers:
+                    with suppress(KvnodeError):  # the next examination tries again
+                        await restore()
+            if found.obstacle or found.has_changed:
                 await wait_for(self._restore_journal)
-                obstacle = await wait_for(partial(submit, self._check.obstacle))
-            if obstacle is not None:
-                self._obstacle = obstacle
+            self._obstacle = found.obstacle and await wait_for(
+                partial(submit, self._check.obstacle)
+            )
 
     def _restore_journal(self, done: Done[None]) -> None:
         self._journal.restore_files(lambda _error: done(None, None))  # the next write reports it
 
-    def _examine_if_due(self) -> str | None:
-        """Restore all files but the journal's, and return the obstacle. Return None if nothing is due."""
+    def _examine_if_due(self) -> _Examination | None:
+        """Restore the identity and the store, and examine the directory. Return None if that is not due."""
         modified, now = self._modification_times(), time.monotonic()
-        if modified == self._modified and now < self._examined_at + INTERVAL_S:
+        has_changed, may_restore = modified != self._modified, False
+        if not has_changed and now < self._examined_at + INTERVAL_S:
             return None
         self._modified, self._examined_at = modified, now
         if self._check.is_same_directory():
@@ -90,8 +109,9 @@ class DirectoryMonitor:
                 self._engines.restore_files()
             with suppress(KvnodeError):
                 self._data_dir.watch_epoch()
+                may_restore = True
                 engine_of(self._replica).restore_files()
-        return self._check.obstacle()
+        return _Examination(self._check.obstacle(), has_changed, may_restore)
 
     def _modification_times(self) -> list[int]:
         data_dir, times = self._data_dir, []

@@ -186,6 +186,13 @@ class InheritedAcls:
         servers = {node_id: each._asdict() for node_id, each in self._reports.items()}
         return json.dumps({"node_id": self._replica.raft.id, "servers": servers}).encode()
 
+    async def restore_file(self) -> None:
+        """Save the reports again if their file was deleted, because a server would restart without ACLs."""
+        path = f"{self._directory}/{FILE}"
+        must_exist = self._is_following and (bool(self._reports) or not self._is_agent())
+        if must_exist and not await asyncio.to_thread(OsFileSystem().exists, path):
+            self._unsaved.set()
+
     async def run(self) -> None:
         """Save each change of the reports until cancelled."""
         while True:

@@ -127,6 +127,11 @@ class SavedRegistrations:
             content = self._saved._replace(commands=self._saved.commands + recent)
             await asyncio.to_thread(write, content)
 
+    async def restore_file(self) -> None:
+        """Write the registrations again if their file was deleted."""
+        async with self._file_lock:
+            await asyncio.to_thread(self._file.restore)
+
     async def _restore_and_save(self, commands: list[Register]) -> None:
         while commands and self._saved.node_id != self._replica.status().node_id:
             with suppress(KvnodeError):  # there is no leader

@@ -14,7 +14,12 @@ from functools import reduce
 from typing import Final
 
 from kvnode.conditions import Severity, declare
-from kvnode.disk.purge_record import read_purge_record, remove_purge_record, write_purge_record
+from kvnode.disk.purge_record import (
+    RECORD_NAME,
+    read_purge_record,
+    remove_purge_record,
+    write_purge_record,
+)
 from kvnode.errors import DiskFull, KvnodeError, MustStop
 from kvnode.ports import Worker
 from kvnode.raft.types import EntryKind, Index
@@ -90,6 +95,18 @@ class PurgeCleaner:
             self._node.trace("purge_incomplete", {"reason": _NO_SPACE})
         self.rows.advance(now)
         return self._entries.advance(now)
+
+    def restore_record(self) -> None:
+        """Write the record of the pending purges again if it was deleted."""
+        volume, prefix = self._node.volume, self._prefix
+        if prefix is None:
+            return
+
+        def restore() -> None:
+            if not volume.files.exists(f"{volume.path}/{RECORD_NAME}"):
+                write_purge_record(volume.files, volume.path, prefix)
+
+        self._flusher.submit(restore, self._stop_if_fatal)
 
     def _lacks_space(self) -> bool:
         return self._node.is_volume_full or self.rows.obstacle is Obstacle.SPACE

@@ -116,6 +116,23 @@ def test_purge_without_space_is_retried_after_a_restart(is_record_corrupt: bool)
     assert not warning(machine)
 
 
+def test_deleted_record_is_restored_only_while_its_purge_is_pending() -> None:
+    cluster = SimulatedCluster(1).found()
+    (machine,) = cluster.machines
+    purges = machine.replica.storage.housekeeper.purges
+    purge(cluster)
+    with closing(machine.replica.store.view()):
+        cluster.run(5)
+        machine.disk.unlink(f"{DATA}/{RECORD_NAME}")
+        purges.restore_record()
+        cluster.run(1)
+        assert record(machine) == b"a"
+    cluster.until(lambda: machine.events("purge_compacted"))
+    purges.restore_record()
+    cluster.run(1)
+    assert record(machine) is None
+
+
 @fails_with(Housekeeper._drop, "purge is not None and", "False and")
 def test_purge_stays_in_the_log_until_it_is_recorded() -> None:
     cluster = SimulatedCluster(1).found()
