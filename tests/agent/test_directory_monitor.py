@@ -17,11 +17,13 @@ import pytest
 from kvnode.config import Config
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
+from kvnode.disk.identity import read_identity
 from kvnode.disk.journal import Compact, Restore, Roll, Save, open_journal
 from kvnode.disk.lock import DirectoryLock
 from kvnode.disk.restart_check import RestartCheck
 from kvnode.disk.rocks import RocksEngine
 from kvnode.errors import DirectoryInUse, DiskFailed
+from kvnode.feature_levels import LEVEL
 from kvnode.raft.types import Entry, EntryKind, HardState
 from tests.support.chaos.machines import NamespaceMachine, lacks_machines
 from tests.support.engine_files import copy_open
@@ -128,6 +130,12 @@ def is_flushed(node) -> bool:
     return False
 
 
+def has_final_identity(node) -> bool:
+    """Whether a new node has stopped rewriting its identity. Disturbing such a write stops the node."""
+    record = read_identity(OsFileSystem(), str(node.data)).record
+    return record.level == LEVEL and record.first_catch_up_index > 0
+
+
 async def status(node) -> tuple[int, str]:
     command = [sys.executable, "-m", "kvnode", "status", f"--http-addr={node.url}"]
     process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
@@ -184,6 +192,7 @@ async def test_directory_that_was_moved_away_is_reported_and_not_restored(tmp_pa
         await cluster.ready()
         (node,) = cluster.nodes
         await cluster.write(node, "k", "v")
+        await cluster.until(partial(has_final_identity, node), "the identity is complete")
         node.data.rename(tmp_path / "aside")
         node.data.mkdir()
 
@@ -207,6 +216,7 @@ async def test_idle_node_restores_its_emptied_directory(tmp_path):
         await cluster.ready()
         (node,) = cluster.nodes
         await cluster.write(node, "k", "v")
+        await cluster.until(partial(has_final_identity, node), "the identity is complete")
         node.signal(signal.SIGSTOP)
         for path in node.data.iterdir():
             shutil.rmtree(path) if path.is_dir() else path.unlink()
