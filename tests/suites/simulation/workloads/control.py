@@ -10,6 +10,8 @@ from __future__ import annotations
 
 from bisect import bisect_left
 
+from kvnode.features import Feature
+from kvnode.store.admin_log import AdminChange
 from kvnode.store.commands.admin_changes import RecordChange
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import (
@@ -68,7 +70,12 @@ class Control(Workload):
             )  # fmt: skip
             bench.write(client, node, command)
         elif kind == "backup" and node.level >= 2:
-            bench.write(client, node, RecordBackup(rng.randrange(1000)))
+            number = rng.randrange(1000)
+            if number % 2 and node.level >= Feature.ADMIN_LOG.level:
+                change = AdminChange("member", "remove", f"n{number}", old=b"{}")
+                bench.write(client, node, RecordChange(change))
+            else:
+                bench.write(client, node, RecordBackup(number))
         else:
             bench.read(client, node, "events", lambda store: len(store.events()))
 
