@@ -163,12 +163,9 @@ acl:
     # restore into a new release. `null` means `true`, unless the data already has the chart's ACLs without it. `false`
     # revokes it; set that if teams share the cluster (docs/operations/kubernetes/acls.md).
     enabled: null
-    # -- Rules of that token.
-    rules: >-
-      key_prefix "" { policy = "write" }
-      session_prefix "" { policy = "write" }
-      service_prefix "" { policy = "write" }
-      node_prefix "" { policy = "read" }
+    # -- Rules of that token. With `null`, a new token may write all keys, sessions and services and read nodes, and an
+    # existing or restored one keeps its rules.
+    rules: null
   # -- Policies to create, in the format of Consul's API: `[{Name: shop, Rules: 'key_prefix "shop/" { policy = "write"
   # }'}]`. An upgrade or a restore deletes the chart's ACL objects that the values no longer list.
   policies: []

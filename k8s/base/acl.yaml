@@ -48,13 +48,6 @@ data:
     }
   applications.json: |
     {
-      "Policies": [
-        {
-          "Description": "For applications",
-          "Name": "kvnode-applications-managed-by-helm",
-          "Rules": "key_prefix \"\" { policy = \"write\" } session_prefix \"\" { policy = \"write\" } service_prefix \"\" { policy = \"write\" } node_prefix \"\" { policy = \"read\" }"
-        }
-      ],
       "Tokens": [
         {
           "Description": "kvnode-applications",
@@ -64,6 +57,16 @@ data:
             }
           ],
           "SecretID": "@/etc/kvnode/application/token"
+        }
+      ]
+    }
+  application-policy.json: |
+    {
+      "Policies": [
+        {
+          "Description": "For applications",
+          "Name": "kvnode-applications-managed-by-helm",
+          "Rules": "key_prefix \"\" { policy = \"write\" }\nsession_prefix \"\" { policy = \"write\" }\nservice_prefix \"\" { policy = \"write\" }\nnode_prefix \"\" { policy = \"read\" }\n"
         }
       ]
     }
@@ -106,14 +109,17 @@ spec:
         - sh
         - -euc
         - |
-          # An older image ignores the variable, whereas it would reject the option.
+          policies=$(kvnode acl policy list --output json)
           apply_application_token() {
+            # The default rules must not widen a policy that a restore has brought.
+            case $policies in *'[managed by helm/application-policy]'*) true ;; *) false ;; esac ||
+            kvnode acl apply --owner=helm/application-policy --prune /etc/kvnode/access/application-policy.json
+            # An older image ignores the variable, whereas it would reject the option.
             KVNODE_KEEP_RESTORED=true kvnode acl apply --owner=helm/applications --prune /etc/kvnode/access/applications.json
           }
           # Data that has the chart's ACLs without this token gets it only on request.
-          policies=$(kvnode acl policy list --output json)
           case $policies in
-            *'[managed by helm/applications]'*) apply_application_token ;;
+            *'[managed by helm/application-policy]'*) apply_application_token ;;
             *'[managed by helm]'*) echo "no token for applications; acl.applicationToken.enabled=true adds one" ;;
             *) apply_application_token ;;
           esac

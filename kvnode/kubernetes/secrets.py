@@ -96,6 +96,14 @@ class Secrets:
                 return f"Secret {name}: kept, with {', '.join(missing)} added"
         raise ApiServerFailed(f"Secret {name} is being changed or deleted by another client")
 
+    async def replace_tokens(self, name: str) -> str:
+        """Give each key of a Secret a new token. A missing Secret is not created."""
+        found = await self.read(name)
+        if not found:
+            return f"Secret {name}: absent"
+        await self.store(name, {key: str(uuid.uuid4()).encode() for key in found})
+        return f"Secret {name}: replaced, because its token is revoked"
+
     async def ensure_certificate(self, request: CertificateRequest) -> str:
         """Create a CA and a certificate, or renew the certificate if it is due.
 

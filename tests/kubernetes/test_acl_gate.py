@@ -158,6 +158,16 @@ async def test_open_release_gets_no_secret_for_tokens(server: api_server.ApiServ
     assert ("secrets", "kv-acl") not in server.objects
 
 
+async def test_revoked_token_is_replaced_but_not_created(server: api_server.ApiServer) -> None:
+    secrets = Secrets(await arrange(server, Release()))
+    assert "absent" in await secrets.replace_tokens("kv-app")
+    assert ("secrets", "kv-app") not in server.objects
+    await secrets.ensure_tokens("kv-app", ["token"])
+    revoked = server.secret("kv-app")["token"]
+    await secrets.replace_tokens("kv-app")
+    assert server.secret("kv-app")["token"] not in (b"", revoked)
+
+
 async def run_job(server: api_server.ApiServer) -> subprocess.CompletedProcess[str]:
     command = [
         sys.executable, "-m", "kvnode", "kubernetes", "ensure-secrets", "--statefulset=kv", "--claim=data",

@@ -54,7 +54,6 @@ token does not revoke it. It is empty if the ACL Job should leave the token as i
 {{- if include "kvnode.hasAppToken" . -}}
 {{- $name := include "kvnode.appPolicyName" . -}}
 {{- toPrettyJson (dict
-  "Policies" (list (dict "Name" $name "Description" "For applications" "Rules" $token.rules))
   "Tokens" (list (dict
     "SecretID" "@/etc/kvnode/application/token"
     "Description" "kvnode-applications"
@@ -62,6 +61,23 @@ token does not revoke it. It is empty if the ACL Job should leave the token as i
 {{- else if kindIs "bool" $token.enabled -}}
 {}
 {{- end -}}
+{{- end -}}
+
+{{/* The input document for that token's policy. It is separate, because the Job may have to leave it as it is. */}}
+{{- define "kvnode.appPolicyDocument" -}}
+{{- if include "kvnode.hasAppToken" . -}}
+{{- $rules := .Values.acl.applicationToken.rules -}}
+{{- if kindIs "invalid" $rules }}{{ $rules = .Files.Get "files/applications.hcl" }}{{ end -}}
+{{- $policy := dict "Name" (include "kvnode.appPolicyName" .) "Description" "For applications" "Rules" $rules -}}
+{{- toPrettyJson (dict "Policies" (list $policy)) -}}
+{{- else -}}
+{}
+{{- end -}}
+{{- end -}}
+
+{{/* Non-empty if the values revoke the token for applications. */}}
+{{- define "kvnode.revokesAppToken" -}}
+{{- if and (include "kvnode.acl" .) (eq (toString .Values.acl.applicationToken.enabled) "false") -}}true{{- end -}}
 {{- end -}}
 
 {{/*

@@ -17,6 +17,8 @@ data:
   {{- with include "kvnode.appDocument" . }}
   applications.json: |
     {{- . | nindent 4 }}
+  application-policy.json: |
+    {{- include "kvnode.appPolicyDocument" $ | nindent 4 }}
   {{- end }}
 {{- if gt (int .Values.replicas) 0 }}
 ---
@@ -91,17 +93,22 @@ containers:
         until kvnode kv list --count kvnode/restored; do sleep 2; done # kubectl starts this Job and the restore together
         {{- end }}
         {{- if include "kvnode.appDocument" . }}
-        # An older image ignores the variable, whereas it would reject the option.
+        policies=$(kvnode acl policy list --output json)
         apply_application_token() {
+          {{- if and (include "kvnode.hasAppToken" .) (kindIs "invalid" .Values.acl.applicationToken.rules) }}
+          # The default rules must not widen a policy that a restore has brought.
+          case $policies in *'[managed by helm/application-policy]'*) true ;; *) false ;; esac ||
+          {{- end }}
+          kvnode acl apply --owner=helm/application-policy --prune /etc/kvnode/access/application-policy.json
+          # An older image ignores the variable, whereas it would reject the option.
           KVNODE_KEEP_RESTORED=true kvnode acl apply --owner=helm/applications --prune /etc/kvnode/access/applications.json
         }
         {{- if kindIs "bool" .Values.acl.applicationToken.enabled }}
         apply_application_token
         {{- else }}
         # Data that has the chart's ACLs without this token gets it only on request.
-        policies=$(kvnode acl policy list --output json)
         case $policies in
-          *'[managed by helm/applications]'*) apply_application_token ;;
+          *'[managed by helm/application-policy]'*) apply_application_token ;;
           *'[managed by helm]'*) echo "no token for applications; acl.applicationToken.enabled=true adds one" ;;
           *) apply_application_token ;;
         esac

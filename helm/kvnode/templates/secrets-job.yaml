@@ -23,7 +23,7 @@ The Job also stops an upgrade or a reinstall whose default ACLs would lock clien
 {{- $hookNames := append $names (include "kvnode.aclName" .) | uniq }}
 {{- if include "kvnode.generatesPeerSecret" . }}{{ $hookNames = append $hookNames (include "kvnode.peerSecretName" .) }}{{ end }}
 {{- $hasAppToken := include "kvnode.hasAppToken" . }}
-{{- if $hasAppToken }}{{ $hookNames = append $hookNames (include "kvnode.applicationSecretName" .) }}{{ end }}
+{{- if or $hasAppToken (include "kvnode.revokesAppToken" .) }}{{ $hookNames = append $hookNames (include "kvnode.applicationSecretName" .) }}{{ end }}
 {{- $rules := list $create (merge (dict "resourceNames" $hookNames) $update) }}
 {{- /* `kubectl apply` does not delete hooks, so the Job has its RoleBinding deleted with itself. */}}
 {{- $isOffline := include "kvnode.isOffline" . }}
@@ -125,6 +125,10 @@ containers:
       {{- if .isHook }}
       - name: KVNODE_ACL_POLICY
         value: {{ include "kvnode.aclName" .root }}/{{ include "kvnode.nextPolicy" .root }}
+      {{- if include "kvnode.revokesAppToken" .root }}
+      - name: KVNODE_REVOKED_SECRET
+        value: {{ include "kvnode.applicationSecretName" .root }}
+      {{- end }}
       - name: KVNODE_CLAIM
         {{- $isShared := eq .root.Values.persistence.mode "shared" }}
         value: {{ $isShared | ternary (include "kvnode.sharedClaim" .root) (printf "data-%s-0" (include "kvnode.fullname" .root)) | quote }}

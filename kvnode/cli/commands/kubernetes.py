@@ -77,6 +77,14 @@ def ensure_secrets(
         list[str] | None,
         typer.Option("--token-key", help="Key of a token in that Secret; repeatable."),
     ] = None,
+    revoked_secret: Annotated[
+        str,
+        typer.Option(
+            "--revoked-secret",
+            envvar="KVNODE_REVOKED_SECRET",
+            help="Replace the tokens in this Secret, if it exists, so that they never become valid again.",
+        ),
+    ] = "",
     acl_policy: Annotated[
         str,
         typer.Option(
@@ -166,6 +174,8 @@ def ensure_secrets(
             report(runner.run(step))
         if token_secret:
             report(runner.run(secrets.ensure_tokens(token_secret, token_key or [])))
+        if revoked_secret and is_admitted:
+            report(runner.run(secrets.replace_tokens(revoked_secret)))
         if tls_secret:
             report(runner.run(secrets.ensure_certificate(request)))
     if not is_admitted:

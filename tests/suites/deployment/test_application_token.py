@@ -147,6 +147,29 @@ def test_token_survives_a_restore_and_upgrades_until_the_next_rotation(
     assert [new.allows(token) for token in (old.token, new.token, rotated)] == [False, False, True]
 
 
+def test_restore_without_the_old_values_does_not_widen_the_token(
+    old: Release, new: Release
+) -> None:
+    old.upgrade(app_token(rules='key_prefix "shop/" { policy = "write" }'))
+    old.back_up()
+    new.restore()
+    for token in (old.token, new.token):
+        assert new.allows(token, "PUT /v1/kv/shop/a")
+        assert not new.allows(token)
+    new.upgrade(app_token(rules='key_prefix "" { policy = "write" }'))
+    assert new.allows(old.token)
+
+
+@pytest.mark.parametrize("enabled", [False, True, None])
+def test_only_a_revocation_replaces_the_secret_of_the_token(enabled: bool | None) -> None:
+    objects = render("helm-4", {} if enabled is None else app_token(enabled=enabled))
+    container = dict(pod_specs(objects))["Job/kvnode-secrets"]["containers"][0]
+    values = {each["name"]: each.get("value") for each in container["env"]}
+    assert values.get("KVNODE_REVOKED_SECRET") == ("kvnode-app-token" if enabled is False else None)
+    rules = the(objects, "Role", "kvnode-secrets")["rules"]
+    assert any("kvnode-app-token" in rule.get("resourceNames", ()) for rule in rules)
+
+
 def test_token_of_a_retained_secret_can_be_rotated_after_a_restore(
     old: Release, new: Release
 ) -> None:

@@ -579,6 +579,7 @@ def test_acl_job_prunes_and_restore_job_passes_its_timeout(tmp_path: Path) -> No
             command, env=env, check=True, capture_output=True, text=True
         ).stdout
     assert output.splitlines() == [
+        "acl apply --owner=helm/application-policy --prune /etc/kvnode/access/application-policy.json",
         "acl apply --owner=helm/applications --prune /etc/kvnode/access/applications.json",
         "acl apply --owner=helm --prune /etc/kvnode/access/access.json",
         "snapshot inspect --timeout 9 a.snap",

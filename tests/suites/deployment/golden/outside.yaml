@@ -9,11 +9,12 @@ data:
     \"@/etc/kvnode/acl/jobs\"\n    },\n    {\n      \"Description\": \"kvnode-metrics\",\n      \"Policies\": [\n        {\n
     \         \"Name\": \"kvnode-metrics\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/metrics\"\n    }\n
     \ ]\n}\n"
-  applications.json: "{\n  \"Policies\": [\n    {\n      \"Description\": \"For applications\",\n      \"Name\": \"kvnode-applications-managed-by-helm\",\n
-    \     \"Rules\": \"key_prefix \\\"\\\" { policy = \\\"write\\\" } session_prefix \\\"\\\" { policy = \\\"write\\\" } service_prefix
-    \\\"\\\" { policy = \\\"write\\\" } node_prefix \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Tokens\": [\n    {\n
-    \     \"Description\": \"kvnode-applications\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-applications-managed-by-helm\"\n
-    \       }\n      ],\n      \"SecretID\": \"@/etc/kvnode/application/token\"\n    }\n  ]\n}\n"
+  application-policy.json: "{\n  \"Policies\": [\n    {\n      \"Description\": \"For applications\",\n      \"Name\": \"kvnode-applications-managed-by-helm\",\n
+    \     \"Rules\": \"key_prefix \\\"\\\" { policy = \\\"write\\\" }\\nsession_prefix \\\"\\\" { policy = \\\"write\\\" }\\nservice_prefix
+    \\\"\\\" { policy = \\\"write\\\" }\\nnode_prefix \\\"\\\" { policy = \\\"read\\\" }\\n\"\n    }\n  ]\n}\n"
+  applications.json: "{\n  \"Tokens\": [\n    {\n      \"Description\": \"kvnode-applications\",\n      \"Policies\": [\n
+    \       {\n          \"Name\": \"kvnode-applications-managed-by-helm\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/application/token\"\n
+    \   }\n  ]\n}\n"
 kind: ConfigMap
 metadata:
   labels:
@@ -249,12 +250,14 @@ spec:
       - command:
         - sh
         - -euc
-        - "# An older image ignores the variable, whereas it would reject the option.\napply_application_token() {\n  KVNODE_KEEP_RESTORED=true
-          kvnode acl apply --owner=helm/applications --prune /etc/kvnode/access/applications.json\n}\n# Data that has the
-          chart's ACLs without this token gets it only on request.\npolicies=$(kvnode acl policy list --output json)\ncase
-          $policies in\n  *'[managed by helm/applications]'*) apply_application_token ;;\n  *'[managed by helm]'*) echo \"no
-          token for applications; acl.applicationToken.enabled=true adds one\" ;;\n  *) apply_application_token ;;\nesac\nexec
-          kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json\n"
+        - "policies=$(kvnode acl policy list --output json)\napply_application_token() {\n  # The default rules must not widen
+          a policy that a restore has brought.\n  case $policies in *'[managed by helm/application-policy]'*) true ;; *) false
+          ;; esac ||\n  kvnode acl apply --owner=helm/application-policy --prune /etc/kvnode/access/application-policy.json\n
+          \ # An older image ignores the variable, whereas it would reject the option.\n  KVNODE_KEEP_RESTORED=true kvnode
+          acl apply --owner=helm/applications --prune /etc/kvnode/access/applications.json\n}\n# Data that has the chart's
+          ACLs without this token gets it only on request.\ncase $policies in\n  *'[managed by helm/application-policy]'*)
+          apply_application_token ;;\n  *'[managed by helm]'*) echo \"no token for applications; acl.applicationToken.enabled=true
+          adds one\" ;;\n  *) apply_application_token ;;\nesac\nexec kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json\n"
         env:
         - name: CONSUL_HTTP_ADDR
           value: http://kvnode:80
