@@ -167,8 +167,8 @@ PAGES: Final = [
     str(page.relative_to(ROOT / "docs"))
     for page in sorted((ROOT / "docs").rglob("*.md"))
     if any(is_run(each.command) for each in examples(str(page)))
-    # It needs its own files and ACLs; tests/suites/procedures executes all of it.
-    and page != ROOT / "docs/operations/promote.md"
+    # These need their own files and ACLs; tests/suites/procedures executes all of them.
+    and page not in (ROOT / "docs/operations/promote.md", ROOT / "docs/operations/changes.md")
 ]
 
 
