@@ -4,21 +4,25 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from kvnode.client.applying import Applied, batch_item
 from kvnode.client.differences import Difference, Plan
+from kvnode.client.failures import OutcomeUnknown
 from kvnode.client.network.optional_routes import read_optional
 from kvnode.client.network.requester import Requester
 from kvnode.client.origin import number_in
 from kvnode.client.planning.saved import SavedPlan
-from kvnode.client.planning.sources import read_present
+from kvnode.client.planning.sources import read_key, read_present, sees_all
 from kvnode.client.results import KVPair, expecting, parse_object
 from kvnode.client.routes import kv_path
 from kvnode.errors import (
     BadPlan,
     BadRequest,
+    KvnodeError,
     Overloaded,
     Reason,
     StalePlan,
@@ -28,6 +32,8 @@ from kvnode.limits import text_bytes
 
 _ATTEMPTS: Final = 10
 """How often a write is tried while harmless changes, such as new locks, keep overtaking it."""
+_EXECUTED_BEFORE: Final = re.compile(r"this write was executed before, at index (\d+)")
+"""The response to a retry if the first result was too large to retain."""
 
 
 async def check_quotas(requester: Requester, plan: Plan, prefix: str) -> bool:
@@ -117,6 +123,10 @@ class SavedPlanWriter:
         self._present = present = {pair.key: pair for pair in source.pairs.values()}
         self._unreadable = [saved.prefix + name.partition("\ufffd")[0] for name in source.missing]
         stale = saved.stale_keys(present)
+        absent = [key for key in stale if key not in present]
+        if absent and not await sees_all(self._requester, saved.prefix):
+            for key in absent:  # a list omits a hidden key, but reading it is denied
+                await read_key(self._requester, key)
         in_place = [key for key in stale if saved.is_in_place(key, present.get(key))]
         is_applied = bool(in_place) and len(in_place) == len(saved.changes)
         if stale and not is_applied:
@@ -145,8 +155,9 @@ class SavedPlanWriter:
             try:
                 reply = await self._requester.request("PUT", "/plan", body=body, once=True)
             except BadRequest as error:
-                # After a lost response, a retry is rejected if the result was too large to retain.
-                if error.reason != Reason.CAS_FAILED and (await self.check()).changes:
+                if executed := _EXECUTED_BEFORE.search(str(error)):
+                    return await self._confirm(plan, int(executed[1]))
+                if error.reason != Reason.CAS_FAILED:
                     raise
             else:
                 return _effect(plan, (number_in(reply.headers, "X-Kvnode-Index"),))
@@ -154,6 +165,14 @@ class SavedPlanWriter:
             f"nothing was written, because keys under {self._saved.prefix!r} kept changing; apply "
             "again, or plan with the busy folder excluded"
         )
+
+    async def _confirm(self, plan: Plan, index: int) -> Applied:
+        """Return the effect of a write whose result is lost. It may also have been rolled back."""
+        with suppress(KvnodeError):
+            source = await read_present(self._requester, self._saved.prefix)
+            if any(pair.modify_index == index for pair in source.pairs.values()):
+                return _effect(plan, (index,))
+        raise OutcomeUnknown(f"the result of the write at index {index} is lost")
 
 
 def _request_body(

@@ -265,14 +265,14 @@ def import_(
     dry_run: DryRun = False,
     show_values: ShowValues = False,
     out: Annotated[
-        str,
+        str | None,
         typer.Option(
             "--out",
             metavar="FILE",
             help="Save the plan for kvnode kv apply. Implies --dry-run. The file contains the new "
             "values, so only its owner can read it.",
         ),
-    ] = "",
+    ] = None,
     prune: Prune = False,
     exclude: Annotated[
         list[str] | None,
@@ -321,6 +321,9 @@ def import_(
     kvnode kv import --from @backup.snap#shop/ --prune ·
     kvnode kv import --prefix app/ --prune --out app.plan base.yaml prod.yaml
     """
+    if out in ("", "-"):  # an unset variable must not turn a plan into an import
+        fail("--out needs a file name, such as app.plan", code=2)
+    out = out or ""
     require_dry_run(dry_run=dry_run or bool(out), show_values=show_values)
     if source:
         if data or form or document or variables or ini_dialect:
@@ -455,8 +458,6 @@ def _preview(
     if not out:
         print_dry_run(plan, output, values=values)
         return
-    if out == "-":
-        fail("--out needs a file, because stdout has the text of the plan", code=2)
     try:
         saved = cluster.call(lambda kv: save_plan(kv.requester, plan, path(out)))
     except OSError as error:

@@ -19,7 +19,7 @@ from kvnode.cli.keys.effects import undoable_writes
 from kvnode.cli.keys.line_diff import unified_lines
 from kvnode.cli.keys.missing_slash import describe_neighbor
 from kvnode.cli.keys.undo_hint import print_undo_hint, undo_command, undo_of
-from kvnode.cli.output import Output, emit, emit_json, emit_lines, fail, print_message, progress
+from kvnode.cli.output import Output, emit_json, emit_lines, fail, print_message, progress
 from kvnode.cli.streams import one_line
 from kvnode.client import Applied, KVPair, Plan
 from kvnode.client.differences import CHANGED_AGAIN, EXPIRED, OnConflict
@@ -89,21 +89,28 @@ def _details(old: KVPair | None, new: KVPair | None) -> Iterator[str]:
     yield from lines[is_short:]
 
 
+def _signs(plan: Plan) -> dict[str, str]:
+    signs = {each.key: "-" if not each.new else "~" if each.old else "+" for each in plan.changes}
+    return signs | {each.key: "!" for each in plan.conflicts}
+
+
+def _change_lines(plan: Plan, *, values: bool) -> Iterator[str]:
+    signs = _signs(plan)
+    for key, old, new in sorted(plan.changes + plan.conflicts):
+        yield f"{signs[key]} {key}"
+        if values:
+            yield from ("    " + line.removesuffix("\n") for line in _details(old, new))
+
+
 def print_changes(plan: Plan, output: Output, /, *, values: bool = True, **facts: object) -> None:
     """Print the keys that a plan adds (+), changes (~) and removes (-), and its conflicts (!).
 
     ``facts`` are further fields for JSON.
     """
-    signs = {each.key: "-" if not each.new else "~" if each.old else "+" for each in plan.changes}
-    signs |= {each.key: "!" for each in plan.conflicts}
-    changes = sorted(plan.changes + plan.conflicts)
     if output is Output.text:
-        lines = []
-        for key, old, new in changes:
-            lines.append(f"{signs[key]} {one_line(key)}\n")
-            lines += [f"    {line}" for line in _details(old, new)] if values else ()
-        emit("".join(lines).encode(errors="surrogateescape"))
+        emit_lines(_change_lines(plan, values=values))
         return
+    signs, changes = _signs(plan), sorted(plan.changes + plan.conflicts)
     groups = {"add": "+", "change": "~", "remove": "-"} | (
         {"conflicts": "!"} if plan.conflicts else {}
     )
@@ -148,12 +155,13 @@ def print_saved(saved: SavedPlan, plan: Plan, output: Output, *, values: bool) -
         print_changes(plan, output, values=values, plan=saved.id, **scope)
         return
     target = f"{saved.prefix or 'all keys'} in the cluster {saved.cluster}"
-    emit_lines([f"# plan {saved.id} for {target}{', with pruning' * saved.prune}"])
-    print_changes(plan, output, values=values)
+    title = f"# plan {saved.id} for {target}{', with pruning' * saved.prune}"
     notes = [f"excluded {name}" for name in saved.excluded]
     notes += [f"would skip {key}: {why}" for key, why in sorted(plan.skipped.items())]
     notes += [f"incomplete under {key or 'the root'}: {why}" for key, why in plan.gaps.items()]
-    emit_lines(f"# {note}" for note in [*notes, _summary(plan)])
+    footer = [f"# {note}" for note in [*notes, _summary(plan)]]
+    # The text is saved and shown later, so control characters are escaped in a pipe too.
+    emit_lines(map(_escaped, [title, *_change_lines(plan, values=values), *footer]))
 
 
 def omissions(outcome: Plan | Applied) -> dict[str, Any]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import secrets
 import tempfile
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
@@ -60,6 +61,8 @@ class SavedPlan:
     excluded: list[str]
     skipped: Mapping[str, str]
     gaps: Mapping[str, str]
+    salt: str
+    """Random, because the ID is public and could otherwise confirm a guess at a value."""
 
     @classmethod
     def of(cls, plan: Plan, basis: Basis, cluster: str) -> SavedPlan:
@@ -69,6 +72,9 @@ class SavedPlan:
                 f"a saved plan cannot set a TTL, as for {expiring!r}; exclude such keys, or pass "
                 "--ttl-keys omit or --ttl-keys permanent to kvnode kv import"
             )
+        for name in (basis.prefix, *(change.key for change in plan.changes)):
+            if name.encode(errors="replace").decode() != name:
+                raise BadPlan(f"a saved plan cannot have {name!r}, because it is not valid UTF-8")
         changes = {
             key: SavedChange(
                 old.modify_index if old else 0,
@@ -87,6 +93,7 @@ class SavedPlan:
             excluded=list(basis.excluded),
             skipped=dict(plan.skipped),
             gaps=dict(plan.gaps),
+            salt=secrets.token_hex(16),
         )
 
     @classmethod

@@ -74,7 +74,7 @@ def around_first_write(
 
 
 def test_plan_is_private_and_is_applied_once_in_one_write(cli: Admin, kv: SyncKvnodeClient) -> None:
-    planned = cli(PLAN)
+    as_json, planned = cli(PLAN + " -o json"), cli(PLAN)
     assert planned.stdout.splitlines()[1:] == [
         "~ app/change",
         "- app/gone",
@@ -82,7 +82,7 @@ def test_plan_is_private_and_is_applied_once_in_one_write(cli: Admin, kv: SyncKv
         "# excluded app/jobs",
         "# would add 1 keys, change 1, remove 1; 1 unchanged",
     ]
-    assert "s3cret" not in planned.output + cli(PLAN + " -o json").output
+    assert "s3cret" not in planned.output + as_json.output
     assert stat.S_IMODE(Path("a.plan").stat().st_mode) == 0o600
     assert cli("kv apply --dry-run a.plan").stdout == planned.stdout
     assert "+s3cret" in cli("kv apply --dry-run --show-values a.plan").stdout
@@ -311,3 +311,83 @@ def test_client_imports_layered_files(cli: Admin, kv: SyncKvnodeClient) -> None:
     with pytest.raises(ValueError, match=r"two\.yaml: .*2 documents"):
         Source.from_files("two.yaml")
     assert Source.from_files("two.yaml", document="2").pairs["a"].value == b"2"
+
+
+def test_empty_file_name_does_not_turn_a_plan_into_an_import(
+    run: Run, kv: SyncKvnodeClient
+) -> None:
+    for source in (["a=1"], ["--from", "app/"]):
+        done = run("kv", "import", "--prefix", "b/", "--out", "", *source)
+        assert (done.exit_code, state(kv)) == (2, BEFORE)
+        assert "--out needs a file" in done.stderr
+
+
+def test_name_that_json_cannot_carry_is_not_planned(cli: Admin, kv: SyncKvnodeClient) -> None:
+    done = cli("kv import --out a.plan app/caf\udce9=1", 2)
+    assert ("not valid UTF-8" in done.stderr, Path("a.plan").exists()) == (True, False)
+    cli("kv import --out a.plan app/café=1")
+    cli("kv apply a.plan")
+    assert state(kv) == BEFORE | {"app/café": "1"}
+
+
+def test_id_does_not_confirm_a_guessed_value(cli: Admin) -> None:
+    assert len({json.loads(cli(PLAN + " -o json").stdout)["plan"] for _ in range(2)}) == 2
+
+
+def test_key_name_cannot_hide_or_forge_lines(cli: Admin, kv: SyncKvnodeClient) -> None:
+    item = {"Key": "app/z\x1b[1A\x1b[2K\u202e\n```é", "Index": 0}
+    kv.request("PUT", "/batch", body=json.dumps([item]).encode())
+    assert "- app/z\\x1b[1A\\x1b[2K\\u202e\\n```é" in cli(PLAN).stdout.splitlines()
+
+
+def test_hidden_key_does_not_count_as_deleted(admin: Admin) -> None:
+    rules = 'key_prefix "hide/" { policy = "write" } key "hide/secret" { policy = "deny" }'
+    admin("acl policy create --name plan-hidden --rules -", stdin=rules)
+    token = json.loads(admin("acl token create --policy-name plan-hidden -o json").stdout)
+    admin("kv import --prefix hide/ a=1 b=1 secret=1")
+    admin("kv import --prefix hide/ --prune --out a.plan a=1 b=1")
+    assert "key:read" in admin("kv apply a.plan", 2, token=token["SecretID"]).stderr
+    admin("kv import --prefix hide/ --prune --out a.plan a=1 secret=1 --exclude secret")
+    admin("kv apply a.plan", token=token["SecretID"])
+    assert "already applied" in admin("kv apply a.plan", token=token["SecretID"]).stderr
+    admin("kv delete --recurse --yes hide/")
+
+
+def lose_first_response(monkeypatch: pytest.MonkeyPatch, after: Callable[[], object]) -> None:
+    """Drop the response to an apply's first write, and call ``after`` before the client retries."""
+    once = Requester._once
+
+    async def intercepted(self: Requester, request: Any, timeout_s: float) -> Any:
+        reply = await once(self, request, timeout_s)
+        if request.url.path != "/plan":
+            return reply
+        monkeypatch.setattr(Requester, "_once", once)
+        with ThreadPoolExecutor() as thread:
+            thread.submit(after).result()
+        raise Timeout("no response", took_effect="unknown")
+
+    monkeypatch.setattr(Requester, "_once", intercepted)
+
+
+def test_retry_of_a_large_plan_reports_the_write(
+    cli: Admin, kv: SyncKvnodeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Path("many.env").write_text("".join(f"K{number}=1\n" for number in range(1000)))
+    cli("kv import --prefix many/ --out a.plan many.env")
+    lose_first_response(monkeypatch, lambda: kv.put("many/K1", "2"))
+    applied = cli("kv apply a.plan")
+    assert "wrote 1000 keys" in applied.stderr
+    assert str(kv.log("many/").writes[1].index) in hinted_undo(applied)
+
+
+def test_retry_of_a_large_plan_that_has_failed_reports_no_write(
+    cli: Admin, kv: SyncKvnodeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Path("many.env").write_text("".join(f"K{number}=1\n" for number in range(4000)))
+    cli("kv import --prefix many/ --out a.plan many.env")
+    other = kv.plan(Source.of((f"K{number}", "2") for number in range(4000)), "many/")
+    around_first_write(monkeypatch, lambda: kv.apply(other))
+    lose_first_response(monkeypatch, lambda: None)
+    assert "repeat this command" in cli("kv apply a.plan", 1).stderr
+    with pytest.raises(StalePlan):
+        kv.apply_saved("a.plan")
