@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 import re
 from collections.abc import Mapping
@@ -16,9 +17,16 @@ from kvnode.client.network.optional_routes import read_optional
 from kvnode.client.network.requester import Requester
 from kvnode.client.origin import number_in
 from kvnode.client.planning.saved import SavedPlan
-from kvnode.client.planning.sources import read_key, read_present, sees_all
+from kvnode.client.planning.sources import (
+    read_key,
+    read_log_page,
+    read_past,
+    read_present,
+    sees_all,
+)
 from kvnode.client.results import KVPair, expecting, parse_object
 from kvnode.client.routes import kv_path
+from kvnode.client.write_log import Write, read_log
 from kvnode.errors import (
     BadPlan,
     BadRequest,
@@ -79,7 +87,8 @@ async def save_plan(requester: Requester, plan: Plan, path: str | os.PathLike[st
     if basis is None:
         raise BadPlan("only a result of plan() can be saved")
     cluster, keys_max, bytes_max = await _read_target(requester, basis.prefix)
-    saved = SavedPlan.of(plan, basis, cluster)
+    index = (await read_log_page(requester, basis.prefix, limit=0)).get("Index", 0)
+    saved = SavedPlan.of(plan, basis, cluster, index)
     size = len(_request_body(saved, plan, {pair.key: pair for pair in basis.equal}, []))
     for amount, limit, unit in (
         (len(saved.changes), keys_max, "changes"),
@@ -127,6 +136,7 @@ class SavedPlanWriter:
         if absent and not await sees_all(self._requester, saved.prefix):
             for key in absent:  # a list omits a hidden key, but reading it is denied
                 await read_key(self._requester, key)
+        stale = sorted([*stale, *await self._deleted_additions()])
         in_place = [key for key in stale if saved.is_in_place(key, present.get(key))]
         is_applied = bool(in_place) and len(in_place) == len(saved.changes)
         if stale and not is_applied:
@@ -140,6 +150,25 @@ class SavedPlanWriter:
         return Plan(
             changes=tuple(changes), skipped=saved.skipped, gaps=saved.gaps, unchanged=unchanged
         )
+
+    async def _deleted_additions(self) -> set[str]:
+        """Return the keys to add that have existed since the plan, as far as the history shows.
+
+        Their indexes cannot show that, so a repeated job would overwrite an undo of this very plan.
+        """
+        saved, found = self._saved, set[str]()
+        added = {key for key, change in saved.changes.items() if not change.modify_index}
+        added -= self._present.keys()
+        if not (added and saved.index):
+            return found
+        with suppress(BadRequest):  # the history may be disabled or trimmed
+            log = await read_log(self._requester, saved.prefix, saved.index, math.inf)
+            for write in log.writes:
+                if write.deleted and _may_include(write, added):
+                    past = await read_past(self._requester, saved.prefix, write.index - 1)
+                    found |= added & {pair.key for pair in past.pairs.values()}
+                    added -= found
+        return found
 
     def stale_keys(self) -> list[str]:
         """Return the keys that differed from the plan's result when it was last found in place."""
@@ -173,6 +202,13 @@ class SavedPlanWriter:
             if any(pair.modify_index == index for pair in source.pairs.values()):
                 return _effect(plan, (index,))
         raise OutcomeUnknown(f"the result of the write at index {index} is lost")
+
+
+def _may_include(write: Write, keys: set[str]) -> bool:
+    """Whether a write may have changed one of some keys. The log names only its first few."""
+    if len(write.names) == write.created + write.changed + write.deleted:
+        return not keys.isdisjoint(write.names)
+    return any(key.startswith(write.prefix) for key in keys)
 
 
 def _request_body(

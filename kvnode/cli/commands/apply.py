@@ -120,7 +120,7 @@ def _report_stale(
     for key in keys:
         last = revisions.get(key)
         existed = key in saved.equal or (key in saved.changes and saved.changes[key].modify_index)
-        kind = "added" if not existed else "deleted" if last and not last.pair else "changed"
+        kind = "deleted" if last and not last.pair else "changed" if existed else "added"
         author = author_label(last.author, last.author_name, names) if last else ""
         time = last.time if last else None
         rows.append(

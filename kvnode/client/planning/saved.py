@@ -53,6 +53,8 @@ class SavedPlan:
     """The content of a plan's file. All keys have their full names."""
 
     cluster: str
+    index: int
+    """The cluster's index when the plan was saved, or 0 if it is unknown."""
     prefix: str
     prune: bool
     changes: Mapping[str, SavedChange]
@@ -65,7 +67,7 @@ class SavedPlan:
     """Random, because the ID is public and could otherwise confirm a guess at a value."""
 
     @classmethod
-    def of(cls, plan: Plan, basis: Basis, cluster: str) -> SavedPlan:
+    def of(cls, plan: Plan, basis: Basis, cluster: str, index: int) -> SavedPlan:
         """Convert a result of ``KvnodeClient.plan``, or raise ``BadPlan``."""
         if expiring := next((key for key, _, new in plan.changes if new and new.ttl), None):
             raise BadPlan(
@@ -86,6 +88,7 @@ class SavedPlan:
         }
         return cls(
             cluster=cluster,
+            index=index,
             prefix=basis.prefix,
             prune=basis.prune,
             changes=changes,

@@ -391,3 +391,17 @@ def test_retry_of_a_large_plan_that_has_failed_reports_no_write(
     assert "repeat this command" in cli("kv apply a.plan", 1).stderr
     with pytest.raises(StalePlan):
         kv.apply_saved("a.plan")
+
+
+@pytest.mark.parametrize("more", ["", "a=1 b=1 c=1"])
+def test_repeated_job_does_not_revive_keys_that_were_undone(
+    cli: Admin, kv: SyncKvnodeClient, more: str
+) -> None:
+    kv.put("app/x", "earlier")
+    kv.delete("app/x")
+    cli(f"kv import --prefix app/ --out a.plan x=on y=on {more}")
+    kv.delete_tree("app/")
+    cli(" ".join(hinted_undo(cli("kv apply a.plan"))))
+    stale = cli("kv apply a.plan", 4).stderr
+    assert ("app/x was deleted" in stale, "app/y was deleted" in stale) == (True, True)
+    assert state(kv) == {}
