@@ -481,7 +481,7 @@ ingress:
   enabled: false
   # -- Class of the Ingress.
   className: ""
-  # -- Annotations of the Ingress.
+  # -- Annotations of the Ingress. The chart adds timeouts for ingress-nginx that outlast a watch.
   annotations: {}
   # -- Hosts: `[kv.example]`, or `[{host: kv.example, paths: [{path: /, pathType: Prefix}]}]`.
   hosts: []
@@ -499,6 +499,9 @@ httpRoute:
   annotations: {}
   # -- Filters of the HTTPRoute's only rule.
   filters: []
+  # -- Timeouts of that rule. `0s` sets no limit, because change feeds and backups have none. Set `null` for a Gateway that
+  # does not support timeouts.
+  timeouts: {request: 0s}
 
 openshift:
   # -- Adapt to OpenShift: take the user and group from the namespace's range, and allow DNS on port 5353.
@@ -508,7 +511,7 @@ openshift:
     enabled: false
     # -- Host of the Route. If empty, OpenShift generates one.
     host: ""
-    # -- Annotations of the Route.
+    # -- Annotations of the Route. The chart adds a timeout that outlasts a watch.
     annotations: {}
 
 # ## Availability

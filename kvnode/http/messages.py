@@ -17,7 +17,7 @@ from kvnode.errors import Reason
 from kvnode.gocompat.go_escapes import html_safe
 from kvnode.net.error_codes import ERROR_HEADER, REASON_HEADER, ErrorCode, default_code
 
-VARY: Final = b"Vary: Accept-Encoding\r\nX-Consul-Default-ACL-Policy: allow\r\n"
+VARY: Final = b"Vary: Accept-Encoding\r\nX-Consul-Default-Acl-Policy: allow\r\n"
 """The header lines of every response under ``/v1``."""
 
 JSON_TYPE: Final = b"Content-Type: application/json\r\n"
@@ -87,8 +87,8 @@ def encode_head(response: Response, more: bytes) -> bytes:
 
 
 def with_deny_policy(head: bytes) -> bytes:
-    """Return the header lines with ``X-Consul-Default-ACL-Policy`` set to ``deny``."""
-    return head.replace(b"-ACL-Policy: allow\r", b"-ACL-Policy: deny\r", 1)
+    """Return the header lines with ``X-Consul-Default-Acl-Policy`` set to ``deny``."""
+    return head.replace(b"-Acl-Policy: allow\r", b"-Acl-Policy: deny\r", 1)
 
 
 Respond = Callable[[Response], None]

@@ -74,7 +74,7 @@ def read_head(index: int, view: ReadView, options: QueryOptions, more: bytes = b
     """Build the headers of a read response, followed by ``more``. An index of 0 is reported as 1."""
     known_leader = b"true" if view.known_leader else b"false"
     return (  # mypyc optimizes only a literal format string
-        b"%bX-Consul-Index: %d\r\nX-Consul-KnownLeader: %b\r\nX-Consul-LastContact: %d\r\n"
+        b"%bX-Consul-Index: %d\r\nX-Consul-Knownleader: %b\r\nX-Consul-Lastcontact: %d\r\n"
         b"X-Consul-Effective-Consistency: %b\r\nX-Consul-Query-Backend: blocking-query\r\n%b"
         % (VARY, index or 1, known_leader, view.last_contact_ms, options.effective, more)
     )

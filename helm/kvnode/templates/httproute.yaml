@@ -17,6 +17,10 @@ spec:
     - backendRefs:
         - name: {{ include "kvnode.fullname" . }}
           port: {{ .Values.service.port }}
+      {{- with .Values.httpRoute.timeouts }}
+      timeouts:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
       {{- with .Values.httpRoute.filters }}
       filters:
         {{- toYaml . | nindent 8 }}

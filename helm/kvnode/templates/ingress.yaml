@@ -6,6 +6,8 @@ docs/operations/kubernetes/platforms.md.
 */}}
 {{- $backend := dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS" }}
 {{- $annotations := include "kvnode.https" . | empty | ternary dict $backend }}
+{{- /* A blocking query lasts up to ten minutes, plus a sixteenth. */}}
+{{- $_ := set $annotations "nginx.ingress.kubernetes.io/proxy-read-timeout" "660" }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:

@@ -1,11 +1,13 @@
 {{- include "kvnode.values" . -}}
 {{- if .Values.openshift.route.enabled }}
+{{- /* A blocking query lasts up to ten minutes, plus a sixteenth. */}}
+{{- $timeout := dict "haproxy.router.openshift.io/timeout" "11m" }}
 apiVersion: route.openshift.io/v1
 kind: Route
 metadata:
   {{- include "kvnode.metadata" (dict "root" .
     "component" "client"
-    "annotations" .Values.openshift.route.annotations) | nindent 2 }}
+    "annotations" (merge (dict) .Values.openshift.route.annotations $timeout)) | nindent 2 }}
 spec:
   {{- with .Values.openshift.route.host }}
   host: {{ . | quote }}

@@ -76,8 +76,9 @@ class ProbeDialer:
         async with self._loading:
             if key not in self._contexts:
                 context = await asyncio.to_thread(trusting_context)
-                # Python's own list lacks the suites with SHA-1, which Consul's probes offer.
-                context.set_ciphers("DEFAULT")
+                # Python's own list lacks the suites with SHA-1, which Consul's probes offer. Go has no
+                # DHE, so a server's weak parameters for it must not fail a check that Consul passes.
+                context.set_ciphers("DEFAULT:@SECLEVEL=1")
                 if definition.tls_skip_verify:
                     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
                 if protocol:

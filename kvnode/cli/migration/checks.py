@@ -71,6 +71,11 @@ def _compare(label: str, theirs: Record, ours: Record) -> Iterator[MigrationFind
     if theirs.get("Type") in _LOCAL_TYPES and is_probe(ours) and theirs["Type"] != ours["Type"]:
         yield note(f"{label} is replaced by the {ours['Type']} check {ours['CheckID']}")
         return
+    if ours.get("Type") == "script":
+        advice = (
+            "relax it for the script, as with ProtectProc=default (docs/migrating/consul-agents.md)"
+        )
+        yield note(f"{label} may run in the sandbox of kvnode's systemd unit; {advice}")
     unreported = [name for name in ("Type", "Interval", "Timeout") if name not in theirs]
     exceptions = CHECK._replace(
         excluded=(*CHECK.excluded, *unreported), noted=(*CHECK.noted, "CheckID")

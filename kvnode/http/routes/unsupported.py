@@ -25,7 +25,7 @@ _ACL_PARTS: Final = frozenset(
 )
 _COORDINATES: Final = (Parameter("segment", "Only coordinates in this network segment."), DC)
 _NO_COORDINATES: Final = json_response(
-    [], head=b"X-Consul-Index: 1\r\nX-Consul-KnownLeader: true\r\nX-Consul-LastContact: 0\r\n"
+    [], head=b"X-Consul-Index: 1\r\nX-Consul-Knownleader: true\r\nX-Consul-Lastcontact: 0\r\n"
 )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import subprocess
 from functools import partial
 from pathlib import Path
 
@@ -170,3 +171,28 @@ async def test_probe_offers_the_default_cipher_suites_of_openssl(
     async with await asyncio.start_server(Target().serve, "127.0.0.1", 0, ssl=context) as server:
         url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         assert (await prober.probe(check("http", url, tls_skip_verify=True))).status == expected
+
+
+SHORT_DH = b"""-----BEGIN DH PARAMETERS-----
+MIGHAoGBAKZ3gugfK5MZNs3hkIdoZdyIB+XTNtnUuIcvYE2rzycX71MA+ztnDZ3Z
+uWOpblIePoIOvFXgT4EnbGrpcqYngShWDTYZQqiuaQiT3em8jX5mAa1U5zjjLIU/
+NRLBLLBayibaiW2rBR85n/6Sihxe/L9r60ai+JK4MNsstifsPoInAgEC
+-----END DH PARAMETERS-----
+"""
+
+
+async def test_server_with_short_dh_parameters_passes(prober: Prober, tmp_path: Path) -> None:
+    """Consul never negotiates DHE. An OpenSSL that lacks it does not either."""
+    pair = tmp_path / "pair"
+    openssl = partial(subprocess.run, check=True, capture_output=True)
+    request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=db -keyout -"
+    certificate = await asyncio.to_thread(openssl, ["openssl", *request.split()])
+    pair.write_bytes(certificate.stdout + SHORT_DH)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pair)
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    context.set_ciphers("DHE-RSA-AES256-GCM-SHA384:ECDHE-RSA-AES128-GCM-SHA256:@SECLEVEL=0")
+    context.load_dh_params(pair)
+    async with await asyncio.start_server(Target().serve, "127.0.0.1", 0, ssl=context) as server:
+        url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        assert (await prober.probe(check("http", url, tls_skip_verify=True))).status == "passing"

@@ -151,6 +151,22 @@ async def test_every_response_names_the_node(wire: Wire, target: str) -> None:
     assert response.headers["x-kvnode-node"].startswith("kvnode-")
 
 
+async def test_headers_of_consul_are_spelled_as_go_sends_them(kv: Kv) -> None:
+    """Some clients, such as ppconsul, compare the names exactly."""
+    wire = kv.wire
+    await wire("PUT", "/v1/agent/service/register", b'{"Name": "spelled", "Address": "10.0.0.7"}')
+    responses = [
+        await kv.get("a", "stale"),
+        await wire("PUT", "/v1/txn", b'[{"KV": {"Verb": "get-tree", "Key": "spelled"}}]'),
+        await wire("GET", "/v1/coordinate/nodes"),
+        await wire("GET", "/v1/agent/service/spelled"),
+    ]
+    await wire("PUT", "/v1/agent/service/deregister/spelled")
+    names = {name for each in responses for name in each.names if name.startswith("X-Consul-")}
+    assert {"X-Consul-Knownleader", "X-Consul-Lastcontact", "X-Consul-Contenthash"} <= names
+    assert names == {name.title() for name in names}
+
+
 async def test_v1_responses_have_vary_and_acl_policy_headers(kv: Kv) -> None:
     for response in (await kv.put("a", "1"), await kv.get("a"), await kv.get("a", "index=x")):
         assert response.headers["vary"] == "Accept-Encoding"

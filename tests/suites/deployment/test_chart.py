@@ -946,6 +946,34 @@ def test_objects_are_left_out_only_where_their_api_is_known_to_be_missing(
     assert ({"ServiceMonitor", "HTTPRoute"} <= kinds) == (crds != (CLUSTER,))
 
 
+@pytest.mark.parametrize("has_own", [False, True])
+def test_routes_outlast_a_watch_unless_their_values_differ(has_own: bool) -> None:
+    nginx, haproxy = (
+        "nginx.ingress.kubernetes.io/proxy-read-timeout",
+        "haproxy.router.openshift.io/timeout",
+    )
+    values: dict[str, Any] = {
+        "ingress": {
+            "enabled": True,
+            "hosts": ["kv.example"],
+            "annotations": {nginx: "9"} if has_own else {},
+        },
+        "openshift": {
+            "route": {"enabled": True, "annotations": {haproxy: "9s"} if has_own else {}}
+        },
+        "httpRoute": {"enabled": True, "parentRefs": [{"name": "a"}]},
+    }
+    if has_own:
+        values["httpRoute"]["timeouts"] = None
+    objects = render("helm-4", values)
+    found = (
+        the(objects, "Ingress", "kvnode")["metadata"]["annotations"][nginx],
+        the(objects, "Route", "kvnode")["metadata"]["annotations"][haproxy],
+        the(objects, "HTTPRoute", "kvnode")["spec"]["rules"][0].get("timeouts"),
+    )
+    assert found == (("9", "9s", None) if has_own else ("660", "11m", {"request": "0s"}))
+
+
 def notes(values: str) -> str:
     done = helm("helm-4", ("install", "kvnode", "--dry-run=client"), values, crds=())
     assert done.returncode == 0, done.stderr

@@ -68,7 +68,7 @@ _RECORDS: Final = ("Node", "Service", "Check")
 _RECORD_VERBS: Final = frozenset({Verb.SET, Verb.CAS, Verb.GET, Verb.DELETE, Verb.DELETE_CAS})
 _is_possible: Final = checker(TxnOp)
 _READ_HEAD: Final = (
-    VARY + JSON_TYPE + b"X-Consul-KnownLeader: %b\r\nX-Consul-LastContact: %d\r\n"
+    VARY + JSON_TYPE + b"X-Consul-Knownleader: %b\r\nX-Consul-Lastcontact: %d\r\n"
     b"X-Consul-Effective-Consistency: %b\r\n"
 )
 _READ_TAIL: Final = b',"Index":0,"LastContact":%d,"KnownLeader":%b,"ConsistencyLevel":""'

@@ -122,7 +122,7 @@ def service(wanted: AgentQuery, catalog: CatalogReader) -> Response:
         raise ApiError(404, f"unknown service ID: {wanted.name}")
     document = agent_service_json(service)
     digest = service_digest(document)
-    head = b"X-Consul-ContentHash: %b\r\n" % digest.encode()
+    head = b"X-Consul-Contenthash: %b\r\n" % digest.encode()
     return json_response(document | {"ContentHash": digest}, head=head)
 
 

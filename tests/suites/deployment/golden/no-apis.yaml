@@ -163,6 +163,8 @@ spec:
   - backendRefs:
     - name: kvnode
       port: 8500
+    timeouts:
+      request: 0s
 ---
 apiVersion: batch/v1
 kind: Job

@@ -166,12 +166,15 @@ spec:
   - backendRefs:
     - name: kvnode
       port: 80
+    timeouts:
+      request: 0s
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   annotations:
     cert-manager.io/cluster-issuer: ca
+    nginx.ingress.kubernetes.io/proxy-read-timeout: '660'
   labels:
     app.kubernetes.io/component: client
     app.kubernetes.io/instance: kvnode
