@@ -107,7 +107,7 @@ def shared_service_id(service: Service) -> Finding:
     """Describe an ID that instances at several addresses have registered."""
     text = (
         f"instances at different addresses have registered the service ID {SUBJECT}; an earlier one stays "
-        "listed only if it has a check and connects from its own address; "
+        "listed only if it has a check and connects from an address of its own; "
         "give each replica its own ID (Spring: spring.cloud.consul.discovery.instance-id)"
     )
     return _about(service, "shared service ID", text)

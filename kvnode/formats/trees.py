@@ -163,6 +163,21 @@ def combine(inputs: Sequence[Sequence[Item]]) -> list[Item]:
     ]
 
 
+def list_keys(inputs: Sequence[Sequence[Item]]) -> set[str]:
+    """Return the keys of the outermost lists in the merged documents among some inputs."""
+
+    def lists_in(tree: Tree, prefix: str) -> Iterator[str]:
+        for name, value in tree.items():
+            key = prefix + escape(str(name), is_last=False)
+            if isinstance(value, list):
+                yield key
+            elif isinstance(value, dict):
+                yield from lists_in(value, f"{key}/")
+
+    documents = [items.tree for items in inputs if isinstance(items, Document)]
+    return set(lists_in(reduce(merge, documents, {}), ""))
+
+
 # -- items to trees -----------------------------------------------------------------------------------
 
 

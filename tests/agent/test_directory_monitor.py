@@ -177,6 +177,8 @@ async def test_files_that_are_deleted_on_all_servers_are_restored(tmp_path, patt
             await cluster.compacted()
         for node in cluster.nodes:
             assert node.is_running, node.tail()
+            if pattern in ("identity.json", "state/1/OPTIONS-*"):  # a start needs only the first
+                assert bool(node.events("data_directory_disturbed")) == (pattern == "identity.json")
             node.kill()
         for node in cluster.nodes:
             node.start()

@@ -13,6 +13,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
+import structlog
+
 from kvnode.agent.tasks.metrics import engine_of
 from kvnode.conditions import Severity, declare
 from kvnode.disk.data_dir import DataDir
@@ -23,6 +25,8 @@ from kvnode.errors import KvnodeError
 from kvnode.ports import Done
 from kvnode.replica.futures import wait_for
 from kvnode.replica.replica import Replica
+
+_LOG = structlog.get_logger("kvnode.agent")
 
 POLL_S: Final = 0.5
 """How often the directories' modification times are read. A change starts an examination."""
@@ -103,6 +107,10 @@ class DirectoryMonitor:
             return None
         self._modified, self._examined_at = modified, now
         if self._check.is_same_directory():
+            missing = self._check.obstacle()
+            # The node also deletes files itself, shortly before it forgets them.
+            if missing not in ("", self._obstacle) and missing == self._check.obstacle():
+                _LOG.warning("data_directory_disturbed", detail=missing)
             # Other tasks stop the node after a takeover or a failure of the engine.
             with suppress(KvnodeError):
                 self._data_dir.restore_files()

@@ -9,6 +9,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
@@ -31,6 +32,8 @@ UNAVAILABLE: Final = 69
 BUSY: Final = 75
 """``EX_TEMPFAIL``: the command has not run, because another process has, or had, the lock."""
 LAST_RUN_KEY: Final = ".last-run"
+_NOT_STARTED: Final = (126, 127)
+"""The codes for a command that cannot be executed. Another host may be able to."""
 GRACE_MIN_S: Final = 0.5
 """Shortest time between SIGTERM and SIGKILL."""
 REPORT_WAIT_S: Final = 1.0
@@ -101,6 +104,9 @@ class LockedRun:
                 if code is None:
                     await holding.abandon()  # the lock-delay covers what the guard cannot terminate
                     return NOT_HELD
+                if self.once_per_s and code in _NOT_STARTED:
+                    with suppress(NotNow):
+                        await self.client.delete(self._last_run_key)
                 if reason := await holding.end():
                     print_message(
                         f"kvnode: the lock is lost: {reason}; the command has exited with {code}"
@@ -141,11 +147,15 @@ class LockedRun:
                 raise LockBusy(message) from None
         return self._holding
 
+    @property
+    def _last_run_key(self) -> str:
+        return f"{self.name.strip('/')}/{LAST_RUN_KEY}"
+
     async def _claim_run(self) -> None:
         """Record this run for ``once_per_s``. Raises ``LockBusy`` if the previous record has not expired."""
         if not self.once_per_s:
             return
-        key = f"{self.name.strip('/')}/{LAST_RUN_KEY}"
+        key = self._last_run_key
         run = f"on {socket.gethostname()} at {datetime.now().astimezone():%Y-%m-%d %H:%M:%S %Z}"
         while not await self.client.put(key, run, cas=0, ttl_s=self.once_per_s):
             if last := await self.client.get(key):

@@ -29,6 +29,7 @@ from kvnode.cli.keys.effects import (
 from kvnode.cli.keys.file_items import read_inputs
 from kvnode.cli.keys.missing_slash import warn_of_joined_names
 from kvnode.cli.keys.moments import call_on_history, moment_option
+from kvnode.cli.keys.old_items import check_old_items
 from kvnode.cli.keys.plans import (
     Choice,
     apply_plan,
@@ -71,7 +72,7 @@ from kvnode.formats.consul import Export, dump_pieces
 from kvnode.formats.conversion import TREE_FORMATS, export_warnings
 from kvnode.formats.names import is_addressable
 from kvnode.formats.options import IniDialect, ReadOptions, Variables
-from kvnode.formats.trees import combine
+from kvnode.formats.trees import combine, list_keys
 from kvnode.limits import text_bytes
 
 Prune = Annotated[
@@ -298,7 +299,10 @@ def import_(
     ] = TtlKeys.keep,
     force: Annotated[
         bool,
-        typer.Option("--force", help="Go on even if --prune deletes keys that an export names."),
+        typer.Option(
+            "--force",
+            help="Go on even if --prune deletes keys that an export names, or old items of a list remain.",
+        ),
     ] = False,
     identity: IdentityOption = None,
     *,
@@ -364,6 +368,9 @@ def import_(
         combined = combine([items for _, items in inputs])
     except ValueError as error:
         fail(f"the files cannot be combined: {error}", code=2)
+    if not (prune or force):
+        lists = list_keys([items for _, items in inputs])
+        check_old_items(cluster, prefix, lists, {item.key for item in combined})
     exports = [given for given, items in inputs if isinstance(items, Export)]
     store(
         cluster,

@@ -223,6 +223,7 @@ def test_first_attempt_acquires_a_free_lock(start, option, limit):
 def test_job_runs_once_on_hosts_that_overlap_or_come_later(start, cluster_of_one, tmp_path):
     options = ("lock", "--no-wait", "--once-per=1h", "run/nightly")
     job = "echo ran >> runs; until [ -e release ]; do sleep 0.05; done"
+    assert start(*options, "./missing").wait(HANG_S) == 127
     first = start(*options, job)
     block_until((tmp_path / "runs").exists, "the job runs")
     assert start(*options, job, out="overlap").wait(HANG_S) == 75

@@ -51,6 +51,25 @@ def test_documents_are_merged_and_other_inputs_combine_by_key(run, tmp_path, lat
     assert imported(run, tmp_path, BASE, *later)[1] == expected
 
 
+@pytest.mark.parametrize(
+    ("later", "code"),
+    [
+        ([("prod.yaml", "admins: [ops]")], 2),
+        ([("prod.yaml", "admins: []")], 2),
+        (["--dry-run", ("prod.yaml", "admins: [{name: a}, b, c]")], 2),
+        (["--force", ("prod.yaml", "admins: [ops]")], 0),
+        (["--prune", ("prod.yaml", "admins: [ops]")], 0),
+        ([("prod.yaml", "admins: [a, b, c, d]\ndb: [x]\nadmin: []")], 0),
+        (["admins/0=ops"], 0),
+    ],
+)
+def test_list_is_not_mixed_with_the_items_of_an_earlier_import(run, tmp_path, later, code):
+    _, before = imported(run, tmp_path, BASE)
+    done, after = imported(run, tmp_path, *later)
+    assert done.exit_code == code, done.stderr
+    assert (after == before) == ("would remain: mix/admins/" in done.stderr) == (code == 2)
+
+
 def export(name, value, **scope):
     row = {"key": "k", "flags": 0, "value": base64.b64encode(value).decode(), **scope}
     return name, json.dumps([row])
