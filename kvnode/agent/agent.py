@@ -39,6 +39,7 @@ from kvnode.agent.startup.copy_check import CopyCheck
 from kvnode.agent.startup.copy_marker import check_copy_marker
 from kvnode.agent.startup.file_limit import FileBounds, file_bounds, raise_file_limit
 from kvnode.agent.startup.heal_corruption import heal
+from kvnode.agent.startup.plain_port import is_http_port_plain, plain_port_problems
 from kvnode.agent.startup.private_node import settle_bind
 from kvnode.agent.startup.startup_probe import ReportingSnapshotStore, StartupProbeServer
 from kvnode.agent.startup.wait_for_space import wait_for_free_space
@@ -190,7 +191,8 @@ class Agent:
         Raises:
             MustStop: The data directory cannot be used.
             OSError: A port cannot be bound.
-            SettingError: A certificate or secret is unusable, or the peer port needs one.
+            SettingError: A certificate or secret is unusable, the peer port needs one, or an HTTPS port
+                would turn plain.
         """
         self._loop = loop = asyncio.get_running_loop()
         loop.set_exception_handler(self._process.callback_failed)
@@ -256,6 +258,8 @@ class Agent:
 
     def _open_startup_probes(self) -> _Probes:
         """Open the ports of the HTTP API, on which probes are served until the HTTP server starts."""
+        if problems := plain_port_problems(self._config):
+            raise SettingError(problems[0])
         probes: _Probes = {}
         for listener in http_listeners(self._config):
             tls = self._security.http if listener.is_tls else None
@@ -276,7 +280,9 @@ class Agent:
         config, loop, stack = self._config, self._loop, self._stack
         progress(f"opening {config.data_dir}")
         check_copy_marker(config.data_dir, config.clear_copy_marker)  # first: a copy must not heal
-        self._data_dir = data_dir = DataDir.open(config.data_dir, config.node_name)
+        self._data_dir = data_dir = DataDir.open(
+            config.data_dir, config.node_name, is_http_port_plain=is_http_port_plain(config)
+        )
         stack.callback(data_dir.close)
         config = replace(config, node_name=data_dir.record.name)
         self._config = config = fit_to_volume(config)

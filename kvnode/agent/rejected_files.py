@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
+from kvnode.agent.startup.plain_port import plain_port_problems
 from kvnode.agent.startup.preflight import file_problems, value_problems
 from kvnode.agent.tasks.security import peer_name_error, tls_files
 from kvnode.conditions import Severity, declare
@@ -33,7 +34,7 @@ def start_errors(running: Config, loaded: LoadedConfig, host_for_peers: str = ""
     their repair without another reload. Without ``host_for_peers``, no peer verifies the certificate.
     """
     config = loaded.config
-    errors = value_problems(loaded._replace(definitions=()))
+    errors = value_problems(loaded._replace(definitions=())) + plain_port_problems(config)
     if _security_of(config) != _security_of(running):
         errors += file_problems(config) or _name_problems(config, host_for_peers)
     if path := config.peer_secret_file:  # it may be the secret itself

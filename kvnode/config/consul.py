@@ -12,6 +12,9 @@ from typing import Any, Final
 SILENT_SWITCHES = frozenset({"disable-host-node-id", "rejoin"})
 """Boolean flags that are ignored silently, because they make no difference in kvnode."""
 
+HTTPS_PORT_FLAG: Final = "-https-port"
+"""Overrides ``ports.https``. It is recorded among the keys of the files, under this name."""
+
 IGNORED_SWITCHES = frozenset(
     {
         "disable-keyring-file",
@@ -28,7 +31,6 @@ IGNORED_VALUES = frozenset(
         "default-query-time",
         "grpc-port",
         "grpc-tls-port",
-        "https-port",
         "join-wan",
         "log-rotate-bytes",
         "log-rotate-duration",

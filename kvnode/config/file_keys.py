@@ -60,20 +60,43 @@ def read_file_keys(
     return found
 
 
+def https_port(keys: Mapping[str, FileValue]) -> FileValue | None:
+    """Return the number of Consul's HTTPS port and its source, or None if that port is disabled.
+
+    Raises:
+        SettingError: The value is not a port.
+    """
+    given = keys.get(consul.HTTPS_PORT_FLAG) or keys.get("ports.https")
+    if given is None:
+        return None
+    port = convert(SETTINGS["tls_port"], *given)
+    return given._replace(value=port) if port not in (0, -1) else None
+
+
 def apply_listeners(
     found: dict[str, Value], findings: ConfigNotices, overrides: Mapping[str, Value]
 ) -> None:
     """Apply Consul's rules for ``ports.https`` and ``addresses`` to the merged settings of all files.
 
-    If the node has a ``tls_port``, that port takes the place of ``ports.https``. ``overrides`` are the
-    settings from flags and variables.
+    ``ports.https`` is the default of ``tls_port``. If the files leave no other port, it is ``http_port``
+    instead, so that ``--http-port`` moves it. ``overrides`` are the settings from flags and variables.
     """
-    keys = findings.keys
-    has_tls_port = overrides.get("tls_port", found.get("tls_port", -1)) != -1
-    https, http = keys.get("ports.https"), keys.get("addresses.http")
+    keys, given = findings.keys, {**found, **overrides}
+    https, http = https_port(keys), keys.get("addresses.http")
     general = keys.get("client_addr", FileValue(SETTINGS["client"].default, "client_addr"))
+    has_tls_port = given.get("tls_port", -1) != -1
     if https is not None and not has_tls_port:
-        _apply_https_port(found, https, findings)
+        http_port = given.get("http_port", SETTINGS["http_port"].default)
+        if https.value == http_port or found.get("http_port") in (-1, https.value):
+            found["http_port"] = https.value
+            findings.has_only_https_port = True
+        elif not given.get("tls_cert_file"):
+            detail = (
+                f"{https.place}: this port is not opened; set --tls-cert-file and --tls-key-file"
+            )
+            findings.notices.append(Notice("member_ignored", detail))
+        elif "tls_port" not in given:
+            found["tls_port"], has_tls_port = https.value, True
     if has_tls_port:
         if (own := keys.get("addresses.https")) and own.value:
             found.setdefault("tls_client", convert(SETTINGS["tls_client"], *own))
@@ -82,7 +105,7 @@ def apply_listeners(
             last = next((keys[key] for key in reversed(keys) if key in _GENERAL_ADDRESS), general)
             address = overrides.get("client") or convert(SETTINGS["tls_client"], *last)
             found.setdefault("tls_client", address)
-    elif https is None or found.get("http_port") != convert(SETTINGS["http_port"], *https):
+    elif not findings.has_only_https_port:
         keys.pop("addresses.https", None)  # there is no such listener
     elif "addresses.https" in keys:
         http = keys["addresses.https"]
@@ -109,18 +132,6 @@ def merge_files(found: dict[str, Value], more: Mapping[str, Value]) -> None:
     for name, value in more.items():
         adds = SETTINGS[name].kind == "list" and SETTINGS[name].consul_json
         found[name] = concatenate_unique(found.get(name, ()), value) if adds else value
-
-
-def _apply_https_port(found: dict[str, Value], https: FileValue, findings: ConfigNotices) -> None:
-    """Apply ``ports.https``, which opens no second port. It is the HTTP port if ``ports.http`` is -1."""
-    port = convert(SETTINGS["http_port"], *https)
-    if not isinstance(port, int) or port <= 0:
-        return
-    if found.get("http_port") == -1:
-        found["http_port"] = port
-    elif found.get("http_port", SETTINGS["http_port"].default) != port:
-        notice = Notice("member_ignored", f"{https.place}: this port is not opened")
-        findings.ignored_https_ports.append((str(port), notice))
 
 
 def _valid_headers(

@@ -45,6 +45,8 @@ def read_flags(argv: Sequence[str], findings: ConfigNotices) -> dict[str, Value]
             elif name == "log-json":
                 # Consul's boolean flag maps to a value of log_format.
                 found["log_format"] = "text" if value in ("false", "0") else "json"
+            elif (flag := f"-{name}") == consul.HTTPS_PORT_FLAG:
+                findings.keys[flag] = FileValue(value if equals else _next(flag, rest), flag)
             else:
                 _skip_consul_flag(name, value if equals else None, rest, findings)
             continue
@@ -99,7 +101,5 @@ def _skip_consul_flag(
     notice = Notice("flag_ignored", f"-{name} is a Consul flag that has no effect here")
     if has_requirement(key := name.replace("-", "_")):
         findings.keys[key] = FileValue(value, f"-{name}")
-    elif name == "https-port" and value and value.isdecimal() and value.strip("0"):
-        findings.ignored_https_ports.append((value, notice))
     else:
         findings.notices.append(notice)

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from kvnode.config.declaration import Value
 from kvnode.config.definitions import Definition, take_definitions
-from kvnode.config.file_keys import apply_listeners, merge_files, read_file_keys
+from kvnode.config.file_keys import apply_listeners, https_port, merge_files, read_file_keys
 from kvnode.config.files import find_files, is_missing, parse_document, read_document
 from kvnode.config.flags import has_consul_flags, read_flags
 from kvnode.config.invocation import (
@@ -50,7 +50,7 @@ _NOT_SETTINGS = frozenset(
     for name in (
         "HTTP_ADDR", "HTTP_TOKEN", "HTTP_SSL", "HTTP_SSL_VERIFY", "CACERT", "CLIENT_CERT", "CLIENT_KEY",
         "HTTP_TOKEN_FILE", "AUTH_METHOD", "AUTH_TOKEN_FILE", "INDEX", "AGE_IDENTITY_FILE", "OTHER_TOKEN",
-        "LOCK_HELD", "LOCK_KEY", "LOCK_SESSION", "LOCK_FENCING_TOKEN",
+        "HTTP_AUTH", "LOCK_HELD", "LOCK_KEY", "LOCK_SESSION", "LOCK_FENCING_TOKEN",
     )
 )  # fmt: skip
 """Variables that the client commands read or set. The agent ignores them without a notice."""
@@ -116,15 +116,17 @@ def load_with_errors(
         config = replace(config, data_dir=image_data_dir(environ))
     if _stands_in_for_consul(invocation, argv, environ, mounted):
         config = _with_consul_defaults(config, given)
+    with findings.collecting():
+        config = _with_consuls_plain_port(config, keys)
     if "tls_verify_clients" not in {*variables, *flags, *keys}:
         config = _exempt_plain_http(config, notices)
     findings.errors += _conflicts(config, given)
     findings.errors += _acl_errors(config)
     with findings.collecting():
         _check_https_port(config, keys)
-        _report_implied_tls(config, given, findings)
+    _report_implied_tls(config, findings)
     _report_dns_off(config, findings)
-    _report_unused_https_settings(config, findings)
+    _report_unused_tls_client(config, findings)
     check_protections(config, findings)
     _report_unverified_port(config, notices)
     _report_down_policy(config, findings)
@@ -312,6 +314,16 @@ def _with_consul_defaults(config: Config, given: Mapping[str, Value]) -> Config:
     return replace(config, read_replica=True, is_implied_agent=True)
 
 
+def _with_consuls_plain_port(config: Config, keys: Mapping[str, FileValue]) -> Config:
+    """Leave the HTTP port plain if Consul's configuration has one port for each protocol."""
+    if "tls_http" in config.given or min(config.http_port, config.tls_port) < 0:
+        return config
+    http = keys.get("ports.http")
+    if https_port(keys) is None or (http and convert(SETTINGS["http_port"], *http) == -1):
+        return config
+    return replace(config, tls_http=False, is_plain_http_implied=True)
+
+
 def _exempt_plain_http(config: Config, notices: list[Notice]) -> Config:
     """Apply Consul's ``verify_incoming`` only to the peer port if HTTPS is explicitly off, as Consul does."""
     if not config.tls_verify_clients or wants_https(config) or not has_peer_tls(config):
@@ -398,36 +410,28 @@ def _acl_errors(config: Config) -> Iterator[str]:
 
 def _check_https_port(config: Config, keys: Mapping[str, FileValue]) -> None:
     """Reject plain HTTP on the port that a Consul file reserves for HTTPS."""
-    https = keys.get("ports.https")
+    https = https_port(keys)
     is_plain = not (config.tls_cert_file and config.tls_http)
-    if https and is_plain and 0 < config.http_port == convert(SETTINGS["http_port"], *https):
+    if https and is_plain and config.http_port == https.value:
         raise SettingError(
             f"{https.place}: this port would serve plain HTTP; set --tls-cert-file and --tls-key-file, and "
             "leave --tls-http on"
         )
 
 
-def _report_implied_tls(
-    config: Config, given: Mapping[str, Value], findings: ConfigNotices
-) -> None:
-    """Report where the TLS keys of a Consul file close more than they do in Consul."""
-    keys, notices = findings.keys, findings.notices
-    certificate = _consul_certificate(keys)
-    if certificate is None or not config.tls_cert_file:
+def _report_implied_tls(config: Config, findings: ConfigNotices) -> None:
+    """Report that the certificate in a Consul file turns Consul's plain port into HTTPS."""
+    certificate = _consul_certificate(findings.keys)
+    if certificate is None or findings.has_only_https_port or "tls_http" in config.given:
         return
-    https = keys.get("ports.https")
-    has_https = https is not None and convert(SETTINGS["http_port"], *https) not in (0, -1)
-    has_https = has_https or bool(findings.ignored_https_ports)  # -https-port
-    has_tls_port = config.tls_port >= 0
-    if config.http_port >= 0 and (has_tls_port or not has_https) and "tls_http" not in given:
-        needs_https = config.tls_verify_clients and not has_tls_port
+    if config.tls_cert_file and config.tls_http and config.http_port >= 0:
+        needs_https = config.tls_verify_clients and config.tls_port < 0
         clients = " --tls-verify-clients=false" if needs_https else ""
-        where = "there" if has_tls_port else "without ports.https"
         detail = (
             f"{certificate.place}: port {config.http_port} serves only HTTPS, whereas Consul serves plain "
-            f"HTTP {where}; set --tls-http to confirm this, or --tls-http=false{clients}"
+            f"HTTP there; set --tls-http to confirm this, or --tls-http=false{clients}"
         )
-        notices.append(Notice("https_implied", detail))
+        findings.notices.append(Notice("https_implied", detail))
 
 
 def _consul_certificate(keys: Mapping[str, FileValue]) -> FileValue | None:
@@ -442,21 +446,10 @@ def _report_dns_off(config: Config, findings: ConfigNotices) -> None:
         findings.notices.append(Notice("dns_not_served", detail))
 
 
-def _report_unused_https_settings(config: Config, findings: ConfigNotices) -> None:
-    """Report ports and addresses for HTTPS that open no listener, with the settings that are missing."""
+def _report_unused_tls_client(config: Config, findings: ConfigNotices) -> None:
     if config.tls_client and config.tls_port < 0:
         detail = "--tls-client has no effect without --tls-port; the HTTP port listens on --client"
         findings.notices.append(Notice("member_ignored", detail))
-    for port, notice in findings.ignored_https_ports:
-        missing = [f"--tls-port={port}"] if config.tls_port < 0 else []
-        if config.tls_http and config.http_port >= 0:
-            missing.append("--tls-http=false")
-        advice = ""
-        if missing and port != str(config.http_port):
-            advice = f"; to serve the same ports as Consul, set {' and '.join(missing)}"
-        if advice and config.tls_cert_file and config.tls_http and config.http_port >= 0:
-            advice += f", because port {config.http_port} now serves only HTTPS"
-        findings.notices.append(notice._replace(detail=notice.detail + advice))
 
 
 def _report_down_policy(config: Config, findings: ConfigNotices) -> None:

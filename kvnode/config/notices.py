@@ -45,8 +45,8 @@ class ConfigNotices:
         """Each one prevents the node from starting."""
         self.unknown: list[UnknownName] = []
         """Each one becomes a notice or an error, depending on the final settings."""
-        self.ignored_https_ports: list[tuple[str, Notice]] = []
-        """Consul's HTTPS ports, each with a notice whose advice depends on the final settings."""
+        self.has_only_https_port = False
+        """Whether ``http_port`` stands for Consul's HTTPS port, because there is no other."""
         self.keys: dict[str, FileValue] = {}
         """The last value of each key of the configuration files, by its dotted path."""
 

@@ -153,12 +153,11 @@ class Config:
         bounds=(-1, 65535),
         consul_json=("ports.http",),
     )
-    # Not named https_port: Consul's -https-port and ports.https must not open a port that earlier
-    # versions left closed.
     tls_port: int = _network(
         -1,
         "Second port of the HTTP API, which always serves HTTPS. With --no-tls-http, the node serves both "
-        "HTTP and HTTPS. Requires --tls-cert-file. 0 picks a free port; -1 disables it.",
+        "HTTP and HTTPS. Requires --tls-cert-file. 0 picks a free port; -1 disables it. Defaults to Consul's "
+        "ports.https or -https-port.",
         bounds=(-1, 65535),
     )
     tls_client: str = _network(
@@ -522,7 +521,8 @@ class Config:
     )  # fmt: skip
     tls_http: bool = _security(
         True,
-        "Serve HTTPS on --http-port. Has no effect without --tls-cert-file.",
+        "Serve HTTPS on --http-port. Has no effect without --tls-cert-file. Defaults to off if Consul's "
+        "ports.https or -https-port opens a second port.",
     )
     tls_verify_clients: bool = _security(
         False,
@@ -973,6 +973,8 @@ class Config:
     """Whether ``read_replica`` is on only because that is Consul's default. Such a node is a server if it
     has joined as one, or replaces one.
     """
+    is_plain_http_implied: bool = False
+    """Whether ``tls_http`` is off only because Consul's configuration has a separate HTTPS port."""
     given: tuple[str, ...] = ()
     """The names of the settings that were set explicitly, even if to their defaults."""
 

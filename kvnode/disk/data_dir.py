@@ -91,13 +91,16 @@ class DataDir:
         """Warnings to log at startup."""
 
     @staticmethod
-    def open(path: str, name: str, *, fs: FileSystem | None = None) -> DataDir:
+    def open(
+        path: str, name: str, *, fs: FileSystem | None = None, is_http_port_plain: bool = False
+    ) -> DataDir:
         """Lock the directory, read or create the node's identity, and increment its boot number.
 
         Args:
             path: The data directory. It is created, with its parents, if it is missing.
             name: The node's configured name.
             fs: Replaces the file system in tests. The lock always uses the real one.
+            is_http_port_plain: See ``StoredIdentity``.
 
         Raises:
             DirectoryInUse: Another process holds the lock.
@@ -113,7 +116,12 @@ class DataDir:
             warnings = _warnings(path, locked=lock.locked) + restrict_access(path)
             check_corruption_marker(files, path)
             opened = _using_reserve(
-                files, path, warnings, lambda: open_identity(files, path, name, _new_node_id)
+                files,
+                path,
+                warnings,
+                lambda: open_identity(
+                    files, path, name, _new_node_id, is_http_port_plain=is_http_port_plain
+                ),
             )
         except BaseException:
             lock.release()

@@ -70,6 +70,8 @@ class StoredIdentity(NamedTuple):
     """Whether the next start quarantines this incarnation's data and creates a new identity (RC-51)."""
     recovery_index: int = 0
     """The log index that an unfinished disaster recovery jumps to; 0 if there is none."""
+    is_http_port_plain: bool = False
+    """Whether the last start is known to have served no HTTPS on ``http_port``. Version 0.9.0 drops this."""
 
 
 class OpenedIdentity(NamedTuple):
@@ -93,6 +95,8 @@ def open_identity(
     name: str,
     new_node_id: Callable[[], str],
     new_run: Callable[[], int] = new_run,
+    *,
+    is_http_port_plain: bool = False,
 ) -> OpenedIdentity:
     """Read the node's identity and increment its boot number. In an empty directory, create an
     identity.
@@ -104,6 +108,7 @@ def open_identity(
             the stored name differs only in those, it is kept, because the cluster knows the node by it.
         new_node_id: Returns an ID that has never been used.
         new_run: Returns a random number that identifies this process.
+        is_http_port_plain: The value to store for this start.
 
     Raises:
         ForeignDirectory: The directory belongs to another node, or has an unknown format or feature
@@ -133,7 +138,7 @@ def open_identity(
     record = record._replace(boot=record.boot + 1, runs=runs)
     if not record.cluster_id:
         record = record._replace(first_catch_up_index=NEVER_CAUGHT_UP)
-    identity = identity._replace(record=record)
+    identity = identity._replace(record=record, is_http_port_plain=is_http_port_plain)
     write_identity(fs, directory, identity)
     return OpenedIdentity(identity, not identity.log_made, quarantine_path)
 
@@ -163,6 +168,8 @@ def _encode(identity: StoredIdentity) -> bytes:
     }
     if identity.recovery_index:
         content |= {"format": FORMAT_RECOVERING, "recovery_index": identity.recovery_index}
+    if identity.is_http_port_plain:
+        content["is_http_port_plain"] = True
     for name in _OPTIONAL_FIELDS:
         if not content[name]:
             del content[name]
@@ -222,7 +229,10 @@ def _read(fs: FileSystem, path: str) -> StoredIdentity:
         level=level,
         **{name: content[name] for name in _OPTIONAL_FIELDS},
     )
-    return StoredIdentity(record, content["log_made"], content["set_aside"], recovery_index)
+    is_plain = content.get("is_http_port_plain") is True
+    return StoredIdentity(
+        record, content["log_made"], content["set_aside"], recovery_index, is_plain
+    )
 
 
 def _read_peers(rows: Any) -> tuple[PeerBoot, ...] | None:

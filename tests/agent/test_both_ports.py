@@ -11,10 +11,13 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
 
+from kvnode.cli.app import app
 from kvnode.cli.container_probe import probe
 from kvnode.client import ClientTls, KvnodeClient
 from kvnode.config import load
+from tests.support import released
 from tests.support.certificates import Files, files
 from tests.support.http.wire import Wire
 from tests.support.ports import free_ports
@@ -177,3 +180,67 @@ async def test_cluster_moves_from_http_to_https_without_a_failed_request(
         for port in plain_ports:
             with pytest.raises(ConnectionRefusedError):
                 await asyncio.open_connection("127.0.0.1", port)
+
+
+def with_consuls_ports(folder: Path, files: Files) -> tuple[Node, Node]:
+    """Return a node whose file has ``ports.https``, and that endpoint."""
+    (port,) = free_ports(1)
+    file = folder / "consul.hcl"
+    (node,) = cluster_nodes(folder, 1, flags=[*files.flags, f"--config-file={file}"])
+    ports = f"ports {{ http = {node.http_port}, https = {port} }}"
+    file.write_text(f'data_dir = "{node.data}"\n{ports}\n')
+    return node, replace(node, scheme="https", http_port=port, tls=files)
+
+
+async def serve_once(node: Node, *endpoints: Node) -> None:
+    """Start a node, check that each endpoint responds in its scheme, and stop the node."""
+    since = node.log_end
+    node.start()
+    try:
+        await until(lambda: node.events("leader_known", since=since), node.tail)
+        for endpoint in endpoints:
+            assert (await endpoint.request("GET", "/v1/status/leader")).status == 200
+        assert node.stop() == 0
+    finally:
+        node.kill()
+
+
+async def test_consuls_ports_serve_http_and_https_across_restarts(
+    tmp_path: Path, files: Files
+) -> None:
+    node, secure = with_consuls_ports(tmp_path, files)
+    for _ in range(2):
+        await serve_once(node, node, secure)
+
+
+@pytest.mark.parametrize(
+    "release", [None, pytest.param(released.PREVIOUS, marks=pytest.mark.integration)]
+)
+async def test_port_that_served_https_turns_plain_only_on_request(
+    tmp_path: Path, files: Files, release: str | None
+) -> None:
+    node, secure = with_consuls_ports(tmp_path, files)
+    first_port = replace(secure, http_port=node.http_port)
+    node.environment = released.environment(release) if release else {"KVNODE_TLS_HTTP": "true"}
+    await serve_once(node, first_port)
+
+    node.environment = {}
+    node.start()
+    try:
+        assert await node.exited() == 2
+    finally:
+        node.kill()
+    (refusal,) = node.events("settings_refused")
+    assert "tls_http = true" in refusal["error"]
+    assert "tls_http = false" in refusal["error"]
+    validate = ["validate", str(tmp_path / "consul.hcl")]
+    tls = {"CERT": files.cert, "KEY": files.key, "CA": files.ca}
+    variables = {f"KVNODE_TLS_{name}_FILE": str(path) for name, path in tls.items()}
+    rejected = CliRunner().invoke(app, validate, env=variables)
+    assert (rejected.exit_code, refusal["error"] in rejected.stderr) == (1, True)
+
+    node.environment = {"KVNODE_TLS_HTTP": "true"}
+    await serve_once(node, first_port, secure)
+    node.environment = {"KVNODE_TLS_HTTP": "false"}
+    await serve_once(node, node, secure)
+    assert CliRunner().invoke(app, validate, env=variables).exit_code == 0

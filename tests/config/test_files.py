@@ -235,6 +235,7 @@ def test_typographic_quotes_and_spaces_are_rejected_with_their_line(
         ((), ["https_implied"]),
         (("-hcl=verify_incoming = true",), ["https_implied", "dns_not_served"]),
         (("--tls-http=false",), []),
+        (("-hcl=ports { https = 8501 }",), []),
         (("-hcl=ports { http = -1 }", "-hcl=ports { https = 8501 }"), []),
     ],
 )

@@ -1,4 +1,4 @@
-"""Only ``tls_port`` opens a second port, and the protections of Consul's HTTPS port apply to it."""
+"""``tls_port`` and Consul's ``ports.https`` open a second port, to which Consul's protections apply."""
 
 from __future__ import annotations
 
@@ -11,6 +11,9 @@ from kvnode.config.loading import load_with_errors
 TLS = ("--tls-cert-file=c", "--tls-key-file=k", "--tls-ca-file=a")
 BOTH = "tls_http = false\ntls_port = 8501\n"
 LOCAL_HTTP = "http://127.0.0.1:8500"
+LOCAL_HTTPS = "https://127.0.0.1:8501"
+PORTS = "ports { http = 8500, https = 8501 }\n"
+ONLY_HTTPS = "ports { http = -1, https = 8501 }\n"
 
 
 def configured(hcl: str, *flags: str, **environ: str) -> LoadedConfig:
@@ -25,9 +28,11 @@ def urls(loaded: LoadedConfig) -> list[str]:
 @pytest.mark.parametrize(
     ("hcl", "url"),
     [
-        ("ports { http = 8500, https = 8501 }", "https://127.0.0.1:8500"),
-        ("ports { https = 8501 }\ntls_http = false", LOCAL_HTTP),
-        ('ports { https = 8501 }\naddresses { https = "unix:///s" }\ntls_http = false', LOCAL_HTTP),
+        ("ports { https = -1 }", "https://127.0.0.1:8500"),
+        ("ports { https = 0 }", "https://127.0.0.1:8500"),
+        ("ports { https = 8500 }", "https://127.0.0.1:8500"),
+        ("ports { https = 8501 }\ntls_port = -1", "https://127.0.0.1:8500"),
+        ('addresses { https = "unix:///s" }\ntls_http = false', LOCAL_HTTP),
         ('ports { http = -1, https = 8501 }\naddresses { https = "::" }', "https://:::8501"),
         ('tls_client = "0.0.0.0"\ntls_http = false', LOCAL_HTTP),
     ],
@@ -37,11 +42,10 @@ def test_configuration_without_tls_port_has_one_listener(hcl: str, url: str) -> 
 
 
 def test_other_names_for_an_https_port_only_point_to_tls_port() -> None:
-    hcl = "ports { https = 1 }\nhttps_port = 2\ntls_http = false"
-    loaded = configured(hcl, "-https-port=3", KVNODE_HTTPS_PORT="4")
+    loaded = configured("https_port = 2\ntls_http = false", KVNODE_HTTPS_PORT="4")
     assert urls(loaded) == [LOCAL_HTTP]
     hints = [notice.detail.lower().replace("-", "_") for notice in loaded.notices]
-    assert ["tls_port" in hint for hint in hints] == [True] * 3
+    assert ["tls_port" in hint for hint in hints] == [True]
 
 
 @pytest.mark.parametrize(
@@ -95,24 +99,53 @@ def test_tls_port_from_a_flag_or_variable_decides_how_consuls_keys_apply() -> No
 
 
 @pytest.mark.parametrize(
-    ("flags", "advice"),
+    ("hcl", "flags", "expected"),
     [
-        (["-https-port=8501"], "--tls-port=8501 and --tls-http=false, because port 8500"),
+        (PORTS, [], [LOCAL_HTTP, LOCAL_HTTPS]),
+        ("ports { https = 8501 }", [], [LOCAL_HTTP, LOCAL_HTTPS]),
+        ("", ["-https-port", "8501"], [LOCAL_HTTP, LOCAL_HTTPS]),
+        ("ports { https = 1 }", ["-https-port=8501"], [LOCAL_HTTP, LOCAL_HTTPS]),
+        (PORTS, ["-https-port=-1"], ["https://127.0.0.1:8500"]),
+        (PORTS, ["-http-port=-1"], [LOCAL_HTTPS]),
+        (PORTS + 'addresses { https = "::" }', [], [LOCAL_HTTP, "https://:::8501"]),
+        (PORTS + 'addresses { http = "::" }', [], ["http://:::8500", LOCAL_HTTPS]),
+        (PORTS, ["--tls-http"], ["https://127.0.0.1:8500", LOCAL_HTTPS]),
+        (PORTS, ["--no-tls-http"], [LOCAL_HTTP, LOCAL_HTTPS]),
+        (PORTS, ["--tls-port=8511"], [LOCAL_HTTP, "https://127.0.0.1:8511"]),
+        (PORTS, ["--http-port=8501"], [LOCAL_HTTPS]),
+        (ONLY_HTTPS, ["--http-port=8510"], ["https://127.0.0.1:8510"]),
+        (ONLY_HTTPS + "http_port = 8501", ["--http-port=8510"], ["https://127.0.0.1:8510"]),
         (
-            ["-hcl=ports { https = 8501 }"],
-            "--tls-port=8501 and --tls-http=false, because port 8500",
+            ONLY_HTTPS,
+            ["--http-port=8500", "--tls-port=8501"],
+            ["https://127.0.0.1:8500", LOCAL_HTTPS],
         ),
-        (["-https-port=8501", "--no-tls-http"], "--tls-port=8501"),
-        (["-hcl=ports { https = 8501 }", "--no-tls-http"], "--tls-port=8501"),
-        (["-https-port=8501", "--tls-port=8501"], "--tls-http=false, because port 8500"),
-        (["-https-port=8501", "--tls-port=8501", "--no-tls-http"], ""),
-        (["-https-port=8501", "--http-port=8501"], ""),
-        (["-https-port=-1"], ""),
     ],
 )
-def test_ignored_https_port_names_only_the_missing_settings(flags: list[str], advice: str) -> None:
-    (notice,) = configured("", *flags).notices
-    assert notice.detail.partition(", set ")[2].removesuffix(" now serves only HTTPS") == advice
+def test_consuls_https_port_applies_unless_a_setting_overrides_it(
+    hcl: str, flags: list[str], expected: list[str]
+) -> None:
+    loaded = configured(hcl, *flags)
+    assert urls(loaded) == expected
+    assert loaded.notices == ()
+
+
+def test_consuls_https_port_stays_closed_without_a_certificate() -> None:
+    loaded = load(["--data-dir=/d", f"-hcl={PORTS}"], {})
+    assert urls(loaded) == [LOCAL_HTTP]
+    (notice,) = loaded.notices
+    assert "not opened; set --tls-cert-file" in notice.detail
+
+
+def test_invalid_https_port_is_reported_once() -> None:
+    _, (error,) = load_with_errors([*TLS, "-https-port=many"], {})
+    assert error.startswith("-https-port")
+
+
+def test_plain_port_beside_consuls_https_port_is_reported_if_it_bypasses_certificates() -> None:
+    loaded = configured(PORTS + "verify_incoming = true", "-client=0.0.0.0", "-dns-port=8600")
+    assert loaded.config.tls_verify_clients
+    assert [notice.event for notice in loaded.notices] == ["protection_missing"]
 
 
 @pytest.mark.parametrize(("port", "is_offered"), [("8501", False), ("-1", True), ("0", True)])

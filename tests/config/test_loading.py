@@ -334,23 +334,23 @@ def test_consul_tls_keys_are_mapped(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("ports", "port", "noted"),
+    ("ports", "port"),
     [
-        ({"http": -1, "https": 8501}, 8501, False),
-        ({"https": 8501, "http": -1}, 8501, False),
-        ({"https": 8501}, 8500, True),  # nothing listens on 8501
-        ({"http": 80, "https": 8501}, 80, True),
-        ({"http": -1, "https": -1}, -1, False),
-        ({"http": -1}, -1, False),
+        ({"http": -1, "https": 8501}, 8501),
+        ({"https": 8501, "http": -1}, 8501),
+        ({"https": 8501}, 8500),
+        ({"http": 80, "https": 8501}, 80),
+        ({"http": -1, "https": -1}, -1),
+        ({"http": -1}, -1),
     ],
 )
 def test_ports_https_is_used_when_http_is_disabled(
-    ports: dict[str, int], port: int, noted: bool, tmp_path: Path
+    ports: dict[str, int], port: int, tmp_path: Path
 ) -> None:
     file = tmp_path / "consul.json"
     file.write_text(json.dumps({"ports": ports}))
     loaded = load((*DIR, f"--config-file={file}", "--tls-cert-file=c", *NEEDS["tls_cert_file"]), {})
-    assert (loaded.config.http_port, bool(loaded.notices)) == (port, noted)
+    assert (loaded.config.http_port, loaded.notices) == (port, ())
 
 
 def test_secret_is_not_in_repr_or_errors(tmp_path: Path) -> None:

@@ -9,6 +9,8 @@ patches:
       - {op: add, path: /spec/template/spec/containers/0/args/-, value: --tls-cert-file=/etc/kvnode/tls/tls.crt}
       - {op: add, path: /spec/template/spec/containers/0/args/-, value: --tls-key-file=/etc/kvnode/tls/tls.key}
       - {op: add, path: /spec/template/spec/containers/0/args/-, value: --tls-ca-file=/etc/kvnode/tls/ca.crt}
+      # Otherwise a Consul file with ports.https would make this port plain.
+      - {op: add, path: /spec/template/spec/containers/0/args/-, value: --tls-http=true}
       - {op: add, path: /spec/template/spec/containers/0/startupProbe/httpGet/scheme, value: HTTPS}
       - {op: add, path: /spec/template/spec/containers/0/livenessProbe/httpGet/scheme, value: HTTPS}
       - {op: add, path: /spec/template/spec/containers/0/readinessProbe/httpGet/scheme, value: HTTPS}

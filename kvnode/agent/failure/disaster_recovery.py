@@ -232,7 +232,7 @@ class Survivor:
         delete_copy_marker(
             self._fs, self._path
         )  # the new cluster has no other process of this node
-        write_identity(self._fs, self._path, StoredIdentity(record, log_made=True, set_aside=False))
+        write_identity(self._fs, self._path, self._identity_with(record))
         return RecoveredCluster(record.cluster_id, store.data_index, store.count())
 
     @property
@@ -264,10 +264,13 @@ class Survivor:
         record = self._identity.record._replace(
             cluster_id=cluster_id, peers=(), superseded_by="", superseded_at="", first_address=""
         )
-        self._identity = StoredIdentity(
-            record, log_made=True, set_aside=False, recovery_index=target
-        )
+        self._identity = self._identity_with(record, recovery_index=target)
         write_identity(self._fs, self._path, self._identity)
+
+    def _identity_with(self, record: IdentityRecord, recovery_index: int = 0) -> StoredIdentity:
+        return self._identity._replace(
+            record=record, log_made=True, set_aside=False, recovery_index=recovery_index
+        )
 
     def _apply(self, entry: Entry) -> None:
         """Apply one log entry with the same result as ``replica.state.applier``."""

@@ -33,6 +33,7 @@ def validate(
 
     Examples: kvnode validate /etc/kvnode/kvnode.toml
     """
+    from kvnode.agent.startup.plain_port import plain_port_problems
     from kvnode.agent.startup.preflight import certificate_warnings, file_problems, value_problems
     from kvnode.agent.startup.private_node import membership_problems
     from kvnode.config.invocation import ENTRY_POINT, Invocation
@@ -46,7 +47,7 @@ def validate(
         loaded, errors = load_with_errors(flags, os.environ, invocation)
     except SettingError as error:
         fail(f"invalid configuration: {error}")
-    errors += membership_problems(loaded.config)
+    errors += membership_problems(loaded.config) + plain_port_problems(loaded.config)
     problems = [f"invalid configuration: {error}" for error in errors]
     problems += value_problems(loaded)
     problems += file_problems(loaded.config) if strict else []

@@ -133,7 +133,7 @@ def for_host(host: str, block: Block) -> str:
     """Apply the page's advice for an agent that serves HTTPS."""
     if AGENTS[host].startswith("http:"):
         return block.text
-    text = block.text.replace("tls_http = false", "tls_http = true\nhttp_port = 8501")
+    text = block.text.replace("tls_http = false", "tls_http = true")
     text = text.replace("http:", "https:").replace(":8500", ":8501").replace("in 8500", "in 8501")
     return f"export CURL_CA_BUNDLE=ca/ca.crt\n{text}"
 
@@ -310,8 +310,7 @@ def test_agent_with_both_ports_and_dns_on_port_53_keeps_its_clients(terminal: Te
 
     with Page(AGENTS_PAGE) as page:
         start, look_up, compare = page.before("session list")
-        both = start.edited("tls_http = false", f"tls_http = false\n{page.inline('tls_port =')}")
-        both = both.edited("KVNODE_DNS_PORT", f"{page.inline('KVNODE_TLS_PORT')} KVNODE_DNS_PORT")
+        both = start.edited("KVNODE_DNS_PORT", f"{page.inline('KVNODE_TLS_PORT')} KVNODE_DNS_PORT")
         hosts.run("web1", both.text)
         hosts.run("web2", for_host("web2", start))
         clusters.await_passing(KVNODE, "web")
