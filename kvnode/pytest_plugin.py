@@ -72,7 +72,7 @@ def _set_environment(monkeypatch: pytest.MonkeyPatch, cluster: Cluster) -> None:
     from kvnode.client.environment import VARIABLES, Environment
     from kvnode.client.network.destination import DefaultDestination
 
-    for setting in ("token", "token_file", "ssl", "auth_method"):
+    for setting in ("token", "token_file", "ssl", "auth_method", "http_auth"):
         for name in VARIABLES[setting]:
             monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("KVNODE_HTTP_ADDR", ",".join(cluster.addresses))

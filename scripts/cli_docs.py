@@ -42,6 +42,10 @@ _CONNECTION = """\
 Every command that connects to a cluster accepts these options. Where Consul's CLI has an equivalent
 `CONSUL_…` variable, it is read too. The token is the first of `--token`, `--token-file`, `KVNODE_HTTP_TOKEN`,
 `KVNODE_HTTP_TOKEN_FILE`, `CONSUL_HTTP_TOKEN_FILE` and `CONSUL_HTTP_TOKEN`.
+
+If a proxy requires HTTP Basic authentication, set `KVNODE_HTTP_AUTH` or `CONSUL_HTTP_AUTH` to
+`user:password`. It is sent in addition to the token, and only to the addresses of `--http-addr`, not to
+another cluster such as that of `--from`. Redirects are not followed.
 """
 
 _EXAMPLES_MAX: Final = 2

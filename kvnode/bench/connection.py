@@ -105,6 +105,8 @@ class BenchConnection(asyncio.Protocol):
         head = f"{method} {target} HTTP/1.1\r\nHost: {address.authority}\r\n"
         if self._plan.token:
             head += f"X-Consul-Token: {self._plan.token}\r\n"
+        for name, value in self._plan.headers.items():
+            head += f"{name}: {value}\r\n"
         if body is not None:
             head += f"Content-Length: {len(body)}\r\n"
         return (head + "\r\n").encode()

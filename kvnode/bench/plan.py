@@ -83,6 +83,8 @@ class BenchPlan:
     """The name to verify certificates against. Empty means the host in the address."""
     token: str = field(default="", repr=False)
     """The ACL token that every request carries."""
+    headers: dict[str, str] = field(default_factory=dict, repr=False)
+    """Further headers of every request, such as the credentials for a proxy."""
     seed: int = 0
 
     def __post_init__(self) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, is_dataclass
+from dataclasses import dataclass, field, is_dataclass
 from typing import Annotated, Any, TypeVar, get_type_hints
 
 import typer
@@ -62,6 +62,8 @@ class ClusterAccess:
     """The auth method to log in with if there is no token."""
     auth_token_file: str = ""
     """The file with the bearer token for the login. Empty means the pod's service account token."""
+    http_auth: str = field(default="", repr=False)
+    """``user:password`` for a proxy in front of the cluster."""
 
     @classmethod
     def from_environment(cls, environment: Environment, timeout_s: float) -> ClusterAccess:
@@ -73,6 +75,7 @@ class ClusterAccess:
             token=environment.token(),
             auth_method=environment.text("auth_method"),
             auth_token_file=environment.path("auth_token_file"),
+            http_auth=environment.http_auth(),
         )
 
     def client(self, *, patient: bool = True) -> KvnodeClient:
@@ -85,6 +88,7 @@ class ClusterAccess:
             token=self.token,
             auth_method=self.auth_method,
             auth_token_file=self.auth_token_file or None,
+            http_auth=self.http_auth,
         )
         client.requester.use_plain_sender()
         return client
@@ -281,7 +285,7 @@ def _expanded(parameter: inspect.Parameter) -> list[inspect.Parameter]:
     if not is_dataclass(parameter.annotation):
         return [parameter]
     fields = _parameters(parameter.annotation)
-    return [field.replace(name=f"{parameter.name}_{field.name}") for field in fields]
+    return [each.replace(name=f"{parameter.name}_{each.name}") for each in fields]
 
 
 def _value(parameter: inspect.Parameter, given: dict[str, Any]) -> Any:

@@ -75,6 +75,8 @@ class KvnodeClient(Snapshots, Keys, Undo, Catalog, Acl):
             Defaults to ``KVNODE_AUTH_METHOD``.
         auth_token_file: The file with the bearer token for the login. Defaults to
             ``KVNODE_AUTH_TOKEN_FILE``, or else the pod's service account token.
+        http_auth: ``user:password`` for a proxy that requires HTTP Basic authentication, unless an address
+            contains credentials. Without ``addresses``, defaults to ``KVNODE_HTTP_AUTH``.
         frozen_after_s: Stop renewing the locks, sessions and registrations of an event loop that has been
             blocked for this long, or has ended. By default they are still renewed, with a warning that
             ``math.inf`` turns off. It has no effect on ``SyncKvnodeClient``.
@@ -96,6 +98,7 @@ class KvnodeClient(Snapshots, Keys, Undo, Catalog, Acl):
         token: str | None = None,
         auth_method: str | None = None,
         auth_token_file: str | None = None,
+        http_auth: str | None = None,
         frozen_after_s: Duration | None = None,
     ) -> None:
         """Create the client without connecting.
@@ -103,7 +106,7 @@ class KvnodeClient(Snapshots, Keys, Undo, Catalog, Acl):
         Raises:
             BadRequest: An address or the token is malformed, or a TLS file cannot be used.
         """
-        credentials = Credentials(tls, token, auth_method, auth_token_file)
+        credentials = Credentials(tls, token, auth_method, auth_token_file, http_auth)
         self._cleanups, self._callbacks = {}, CallbackThread()
         self._frozen_after_s = None if frozen_after_s is None else math.inf
         if frozen_after_s is not None and frozen_after_s != math.inf:

@@ -25,6 +25,7 @@ VARIABLES: Final = {
     "tls_server_name": ("KVNODE_TLS_SERVER_NAME", "CONSUL_TLS_SERVER_NAME"),
     "token": ("KVNODE_HTTP_TOKEN", "CONSUL_HTTP_TOKEN"),
     "token_file": ("KVNODE_HTTP_TOKEN_FILE", "CONSUL_HTTP_TOKEN_FILE"),
+    "http_auth": ("KVNODE_HTTP_AUTH", "CONSUL_HTTP_AUTH"),
     "auth_method": ("KVNODE_AUTH_METHOD",),
     "auth_token_file": ("KVNODE_AUTH_TOKEN_FILE",),
 }
@@ -48,11 +49,12 @@ class Environment:
 
     def __init__(self, options: dict[str, str] | None = None, *, consul: bool = True) -> None:
         self._options = {name: trim(value) for name, value in (options or {}).items()}
-        self._variables = {
-            name: trim(os.environ.get(name, "")) if consul or name.startswith("KVNODE_") else ""
+        self._verbatim = {
+            name: os.environ.get(name, "") if consul or name.startswith("KVNODE_") else ""
             for names in VARIABLES.values()
             for name in names
         }
+        self._variables = {name: trim(value) for name, value in self._verbatim.items()}
 
     def text(self, setting: str) -> str:
         """Return a setting, or an empty string."""
@@ -87,6 +89,11 @@ class Environment:
                 return token
         return ""
 
+    def http_auth(self) -> str:
+        """Return ``user:password`` for a proxy, or an empty string. Spaces and quotes are part of it."""
+        names = VARIABLES["http_auth"]
+        return next((self._verbatim[name] for name in names if self._variables[name]), "")
+
     def tls(self) -> ClientTls:
         """Return the TLS settings, without reading their files."""
         from kvnode.client.tls import ClientTls
@@ -102,6 +109,17 @@ class Environment:
     def _boolean(self, setting: str, *, default: bool) -> bool:
         value = self.text(setting)
         return value.lower() not in _FALSE if value else default
+
+
+def basic_authorization(http_auth: str) -> dict[str, str]:
+    """Return the header for ``user:password`` or ``user`` (RFC 7617), or no header for an empty string."""
+    if not http_auth:
+        return {}
+    from binascii import b2a_base64
+
+    user, _, password = http_auth.partition(":")
+    credentials = f"{user}:{password}".encode(errors="surrogateescape")
+    return {"Authorization": f"Basic {b2a_base64(credentials, newline=False).decode()}"}
 
 
 def split_addresses(listed: str) -> list[str]:

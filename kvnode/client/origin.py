@@ -137,6 +137,12 @@ def explain(url: URL, status: int, headers: Mapping[str, str], body: bytes) -> s
     reason = reason_of_response(headers, body)
     if reason == Reason.HTTPS_REQUIRED:
         return f"{text.removesuffix('.')}: use the address {url.with_scheme('https').origin()}"
+    if status == 401 and headers.get("WWW-Authenticate", "").lower().startswith("basic"):
+        return (
+            f"{display_url(url)}: HTTP 401 Unauthorized: a proxy requires a valid user and password; pass "
+            "user:password in KVNODE_HTTP_AUTH or CONSUL_HTTP_AUTH, or in Python as http_auth. The variables "
+            "do not apply to a second cluster"
+        )
     page = text[:1] == "<" or _is_html(headers)
     if (
         text

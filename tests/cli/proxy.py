@@ -15,8 +15,18 @@ PAGE = b"<html><head><title>404 Not Found</title></head><body>nginx</body></html
 
 
 @contextmanager
-def proxied(node: str, below: str = "/consul") -> Iterator[str]:
-    """Proxy ``node`` under the prefix ``below``, and yield the proxy's URL without the prefix."""
+def proxied(
+    node: str,
+    below: str = "/consul",
+    *,
+    authorization: str = "",
+    redirect: str = "",
+    seen: list[str | None] | None = None,
+) -> Iterator[str]:
+    """Proxy ``node`` under the prefix ``below``, and yield the proxy's URL without the prefix.
+
+    The proxy can require an ``authorization`` header, record each one in ``seen``, or ``redirect`` to a URL.
+    """
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
@@ -25,12 +35,22 @@ def proxied(node: str, below: str = "/consul") -> Iterator[str]:
         def _forward(self) -> None:
             length = int(self.headers.get("Content-Length", "0"))
             body = self.rfile.read(length)
+            if seen is not None:
+                seen.append(self.headers["Authorization"])
+            if authorization and self.headers["Authorization"] != authorization:
+                self._respond(401, [("WWW-Authenticate", 'Basic realm="kv"')], b"")
+                return
+            if redirect:
+                self._respond(307, [("Location", redirect + self.path)], b"")
+                return
             if not self.path.startswith(f"{below}/"):
                 self._respond(404, [("Content-Type", "text/html")], PAGE)
                 return
             connection = HTTPConnection(urlsplit(node).netloc, timeout=HANG_S)
             try:
-                connection.request(self.command, self.path.removeprefix(below), body)
+                token = self.headers["X-Consul-Token"]
+                headers = {"X-Consul-Token": token} if token else {}
+                connection.request(self.command, self.path.removeprefix(below), body, headers)
                 response = connection.getresponse()
                 content = response.read()
                 heads = [(n, v) for n, v in response.getheaders() if n.lower() not in _HOP_HEADERS]

@@ -22,6 +22,7 @@ from kvnode.cli.benchmarking.signals import stop_on_signals
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.durations import duration_option
 from kvnode.cli.output import Output, OutputOption, fail, print_message
+from kvnode.client.environment import basic_authorization
 from kvnode.client.routes import base_url
 from kvnode.errors import BadRequest
 from kvnode.process.event_loop import loop_factory
@@ -168,6 +169,7 @@ def bench(
         prefix=prefix,
         timeout_s=timeout,
         token=cluster.token,
+        headers=basic_authorization(cluster.http_auth),
         seed=seed,
     )
     thresholds = [*map(Threshold.parse, threshold or ())]

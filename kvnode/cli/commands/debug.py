@@ -28,6 +28,7 @@ from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.durations import duration_option
 from kvnode.cli.inputs import path
 from kvnode.cli.output import Output, OutputOption, fail, finish, print_message
+from kvnode.client.environment import basic_authorization
 from kvnode.errors import KvnodeError, Reason
 
 _ROUTES: Final = {
@@ -83,10 +84,12 @@ def debug(
     missing = [f"{name}: {reason}" for name, reason in errors.items()]
     if missing:
         files["errors.txt"] = "\n".join(missing) + "\n"
+    # A proxy's error page may repeat the request's headers.
+    secrets = [cluster.token, *basic_authorization(cluster.http_auth).values()]
     descriptor = os.open(archive, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with os.fdopen(descriptor, "wb") as sink, tarfile.open(fileobj=sink, mode="w:gz") as tar:
         for name, text in files.items():
-            data = redact(text, [cluster.token]).encode(errors="replace")
+            data = redact(text, secrets).encode(errors="replace")
             entry = tarfile.TarInfo(f"kvnode-debug/{name}")
             entry.size, entry.mtime = len(data), int(time.time())
             tar.addfile(entry, io.BytesIO(data))

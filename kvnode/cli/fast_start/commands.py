@@ -145,7 +145,11 @@ def _lock(target: ConnectionOptions, arguments: list[str], options: Mapping[str,
     from kvnode.client.client import KvnodeClient
 
     client = KvnodeClient(
-        target.addresses, timeout_s=target.timeout_s, tls=target.tls, token=target.token
+        target.addresses,
+        timeout_s=target.timeout_s,
+        tls=target.tls,
+        token=target.token,
+        http_auth=target.http_auth,
     )
     client.requester.use_plain_sender()
     return LockedRun(
@@ -180,6 +184,7 @@ def _api(target: ConnectionOptions) -> KeyApi:
             timeout_s=target.timeout_s,
             tls=target.tls or ClientTls(),
             token=target.token,
+            http_auth=target.http_auth,
         )
 
     return KeyApi(connect, target)
@@ -235,7 +240,9 @@ def _resolve(environment: Environment, timeout_s: float) -> ConnectionOptions:
     if tls and (tls.cert_file or tls.key_file or tls.server_name or not tls.verify):
         raise _Unsupported
     _, host, port = parts[0]
-    return ConnectionOptions(host, int(port), addresses, timeout_s, token, tls)
+    return ConnectionOptions(
+        host, int(port), addresses, timeout_s, token, tls, environment.http_auth()
+    )
 
 
 def _match(form: re.Pattern[str], text: str) -> re.Match[str]:

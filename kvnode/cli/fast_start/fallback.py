@@ -62,9 +62,10 @@ class _Requester(Requester):
     """A ``Requester`` whose first attempt has already been made."""
 
     def __init__(self, request: FastRequest, first: FastResponse | Failure) -> None:
+        target = request.target
         super().__init__(
-            Destination(request.target.addresses, request.target.tls, request.target.token),
-            timeout_s=request.target.timeout_s,
+            Destination(target.addresses, target.tls, target.token, http_auth=target.http_auth),
+            timeout_s=target.timeout_s,
             connect_timeout_s=CONNECT_S,
             patient=False,
             idempotent=True,

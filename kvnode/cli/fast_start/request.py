@@ -10,6 +10,8 @@ from contextlib import contextmanager, nullcontext, suppress
 from http.client import HTTPConnection, HTTPException, HTTPMessage
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvnode.client.environment import basic_authorization
+
 if TYPE_CHECKING:
     from kvnode.client.tls import ClientTls
 
@@ -30,6 +32,8 @@ class ConnectionOptions(NamedTuple):
     token: str
     tls: ClientTls | None = None
     """The TLS settings, or None for plain HTTP."""
+    http_auth: str = ""
+    """``user:password`` for a proxy in front of the cluster."""
 
 
 class FastResponse(NamedTuple):
@@ -97,6 +101,7 @@ class FastRequest:
             connection.close()
             return Failure(error, connected=False)
         headers = {"X-Consul-Token": target.token} if target.token else {}
+        headers |= basic_authorization(target.http_auth)
         if self.key:
             headers["Idempotency-Key"] = self.key
         query = "&".join(f"{name}={value}" if value else name for name, value in self.query)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import socket
-from collections.abc import AsyncIterable, AsyncIterator, Callable
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -111,10 +111,10 @@ class Connections:
         await self.pool.close()
 
 
-def open_pool(token: str = "", login: Login | None = None) -> aiohttp.ClientSession:
+def open_pool(token: str, login: Login | None, headers: Mapping[str, str]) -> aiohttp.ClientSession:
     """Open an aiohttp session with the behaviour that ``Connections`` describes.
 
-    Every request carries ``token``, or the token of ``login``.
+    Every request carries ``headers``, and ``token`` or the token of ``login``.
     """
     trace = aiohttp.TraceConfig()
     trace.on_request_headers_sent.append(_note_sent)
@@ -127,7 +127,7 @@ def open_pool(token: str = "", login: Login | None = None) -> aiohttp.ClientSess
         trace_configs=[trace],
         skip_auto_headers=("Accept-Encoding",),  # on a LAN, gzip costs more time than it saves
         request_class=_SizeAwareRequest,
-        headers={"X-Consul-Token": token} if token else None,
+        headers={**headers, "X-Consul-Token": token} if token else headers,
     )
 
 

@@ -21,6 +21,8 @@ class Destination(NamedTuple):
     token: str = ""
     login: tuple[str, str] | None = None
     """The auth method, and the file with the bearer token."""
+    http_auth: str = ""
+    """``user:password`` for a proxy in front of the cluster."""
 
 
 class Credentials(NamedTuple):
@@ -30,24 +32,27 @@ class Credentials(NamedTuple):
     token: str | None
     auth_method: str | None
     auth_token_file: str | None
+    http_auth: str | None = None
 
     def destination(self, addresses: Sequence[str] | None, environment: Environment) -> Destination:
-        """Complete the arguments. The environment's token and TLS settings go only to its address."""
-        tls, token, method, token_file = self
+        """Complete the arguments. The environment's credentials and TLS settings go only to its address."""
+        tls, token, method, token_file, http_auth = self
         if addresses is None:
             addresses, tls = environment.addresses(), tls or environment.tls()
             if token is None and not method:
                 token = environment.token()
+            if http_auth is None:
+                http_auth = environment.http_auth()
         token = trim(token or "")  # a token read from a file often ends in a newline
         if not token.isprintable():
             raise BadRequest("the token contains a control character")
         if method is None:
             method = environment.text("auth_method")
         if token or not method:
-            return Destination(addresses, tls, token)
+            return Destination(addresses, tls, token, http_auth=http_auth or "")
         if token_file is None:
             token_file = environment.path("auth_token_file") or SERVICE_ACCOUNT
-        return Destination(addresses, tls, login=(method, token_file))
+        return Destination(addresses, tls, login=(method, token_file), http_auth=http_auth or "")
 
 
 class DefaultDestination:

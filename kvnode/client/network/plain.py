@@ -13,7 +13,7 @@ import time
 import weakref
 from base64 import b64encode
 from collections import deque
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, suppress
 from types import SimpleNamespace
 from typing import Any, Final
@@ -51,11 +51,13 @@ class PlainPool:
         token: str = "",
         login: Login | None = None,
         *,
+        headers: Mapping[str, str],
         keep_alive: bool,
     ) -> None:
         self._tls, self._server_name = tls, server_name
         self._connect_timeout_s = connect_timeout_s or math.inf
         self._token, self._login = token, login
+        self._default_headers = headers
         self._keep_alive = keep_alive
         self._idle: _Idle = {}
         self._cookies: Any = None
@@ -119,6 +121,7 @@ class PlainPool:
             "User-Agent": f"kvnode/{__version__}",
             "Accept": "*/*",
             "Connection": "keep-alive" if self._keep_alive else "close",
+            **self._default_headers,
         }
         if request.body or request.method != "GET":
             headers["Content-Length"] = str(memoryview(request.body or b"").nbytes)

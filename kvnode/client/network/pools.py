@@ -10,6 +10,7 @@ from ssl import SSLContext
 from typing import TYPE_CHECKING, Final
 
 from kvnode.client.concurrency import runtime
+from kvnode.client.environment import basic_authorization
 from kvnode.client.network.destination import Destination
 from kvnode.client.network.login import Login
 from kvnode.client.network.plain import PlainPool
@@ -40,11 +41,13 @@ class Pools:
     ) -> None:
         self._settings = (tls, server_name, connect_timeout_s)
         self._token = destination.token
-        self.anonymous = PlainPool(*self._settings, keep_alive=False)
+        bases = [base_url(address) for address in destination.addresses]
+        has_own_password = any(base.user or base.password for base in bases)
+        self._headers = basic_authorization("" if has_own_password else destination.http_auth)
+        self.anonymous = PlainPool(*self._settings, headers=self._headers, keep_alive=False)
         """Sends each request on a connection of its own, without the client's token."""
         self.login: Login | None = None
         if destination.login:
-            bases = [base_url(address) for address in destination.addresses]
             self.login = Login(*destination.login, bases, self.anonymous.send)
         self._plain: PlainPool | None = None
         self._by_loop: dict[
@@ -61,7 +64,9 @@ class Pools:
 
     def new_plain(self, *, keep_alive: bool) -> PlainPool:
         """Return a plain pool with the client's credentials."""
-        return PlainPool(*self._settings, self._token, self.login, keep_alive=keep_alive)
+        return PlainPool(
+            *self._settings, self._token, self.login, headers=self._headers, keep_alive=keep_alive
+        )
 
     async def of_loop(self) -> Connections:
         """Return the pool of the running event loop."""
@@ -70,7 +75,7 @@ class Pools:
         if loop not in self._by_loop:
             from kvnode.client.network.connections import Connections, open_pool
 
-            pool = Connections(open_pool(self._token, self.login), *self._settings)
+            pool = Connections(open_pool(self._token, self.login, self._headers), *self._settings)
             closer = _close_with_loop(pool)
             self._by_loop[loop] = pool, closer
             await anext(closer)

@@ -138,7 +138,7 @@ class Requester:
     async def _identify(self, deadline: float | None, destination: Destination) -> bool:
         """Return whether a destination is kvnode, without sending it a token."""
         probe = Requester(
-            Destination(destination.addresses, destination.tls),
+            Destination(destination.addresses, destination.tls, http_auth=destination.http_auth),
             timeout_s=self.timeout_s,
             connect_timeout_s=self.connect_timeout_s,
             patient=self._patient,
