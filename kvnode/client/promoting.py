@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import math
 import os
-import re
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
@@ -37,11 +36,10 @@ from kvnode.errors import (
     ValueTooLarge,
 )
 from kvnode.limits import text_bytes
+from kvnode.net.error_texts import executed_at
 
 _ATTEMPTS: Final = 10
 """How often a write is tried while harmless changes, such as new locks, keep overtaking it."""
-_EXECUTED_BEFORE: Final = re.compile(r"this write was executed before, at index (\d+)")
-"""The response to a retry if the first result was too large to retain."""
 
 
 async def check_quotas(requester: Requester, plan: Plan, prefix: str) -> bool:
@@ -184,8 +182,9 @@ class SavedPlanWriter:
             try:
                 reply = await self._requester.request("PUT", "/plan", body=body, once=True)
             except BadRequest as error:
-                if executed := _EXECUTED_BEFORE.search(str(error)):
-                    return await self._confirm(plan, int(executed[1]))
+                executed = executed_at(str(error))
+                if executed is not None:
+                    return await self._confirm(plan, executed)
                 if error.reason != Reason.CAS_FAILED:
                     raise
             else:

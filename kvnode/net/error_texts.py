@@ -141,6 +141,12 @@ def session_ttl_limits(message: str) -> tuple[str, str] | None:
     return (limits[1], limits[2]) if limits else None
 
 
+def executed_at(message: str) -> int | None:
+    """Return the index in the response to a retry whose first result was too large to retain."""
+    found = re.search(r"this write was executed before, at index (\d+)", message)
+    return int(found[1]) if found else None
+
+
 def unusable_token(message: str) -> str | None:
     """Return the AccessorID of a token that exists but is denied, for example for a missing template."""
     named = re.search(r"\(AccessorID ([0-9A-Fa-f-]{36})\)", message)
