@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from hashlib import blake2b
 from operator import itemgetter
 from typing import Final
 
@@ -62,7 +63,7 @@ Range = tuple[bytes, bytes | None]
 class MergedRules:
     """Rules grouped by resource. Tokens with the same rules can share an instance."""
 
-    __slots__ = ("names", "readable", "reads_all", "write_bounds")
+    __slots__ = ("digest", "names", "readable", "reads_all", "write_bounds")
 
     def __init__(self, rules: Iterable[Rule]) -> None:
         self.names: dict[str, _ResourceRules] = {}
@@ -72,6 +73,8 @@ class MergedRules:
         """Caches ``Authorizer.reads_all`` for each resource and value of ``default_allow``."""
         self.write_bounds: dict[bool, tuple[bytes, ...]] = {}
         """Caches ``Authorizer.write_bounds`` for each value of ``default_allow``."""
+        self.digest = ""
+        """Caches ``Authorizer.digest``."""
         for resource, name, is_prefix, access in rules:
             names = self.names.get(resource)
             if names is None:
@@ -180,6 +183,16 @@ class Authorizer:
             for prefix in sorted({b"", *names.prefixes})
             if is_writable(prefix) and not (prefix and is_writable(prefix[:-1]))
         ]
+
+    def digest(self) -> str:
+        """Return a string that changes with the rules, and is the same on every node."""
+        if not self._merged.digest:
+            rules = [
+                (resource, sorted(names.exact.items()), sorted(names.prefixes.items()))
+                for resource, names in sorted(self._names.items())
+            ]
+            self._merged.digest = blake2b(repr(rules).encode(), digest_size=8).hexdigest()
+        return self._merged.digest
 
     def audited(self, note: DefaultAccessCallback | None) -> Authorizer:
         """Return the same rules, with a callback for each access that only the default policy allows."""

@@ -6,6 +6,8 @@ import { $ } from "./dom.js";
 import { reasonOf } from "./reasons.js";
 
 const SLOW_MS = 400; // delay before the waiting indicator appears
+const READ_TIMEOUT_MS = 20_000; // until a response begins; longer than a node waits for a leader
+const WRITE_TIMEOUT_MS = 60_000;
 const TOKEN = "kvnode-token";
 
 // The ACL token's secret is kept in session storage, which is private to the browser tab.
@@ -103,24 +105,31 @@ export const withStale = (path) => (stale && /^(\.\.\/(v1|log|search|batch)|api)
 /**
  * Sends a request and returns the response. A `signal` marks a background request, which shows no
  * waiting indicator. Throws for any error status except 404; the error has a `status` and a `reason` if
- * the node responded.
+ * the node responded. `timeoutMs` does not include the wait of a blocking query.
  * @param {string} method
  * @param {string} path
- * @param {{ body?: BodyInit | null, signal?: AbortSignal, token?: string, isRead?: boolean }} options
+ * @param {{ body?: BodyInit | null, signal?: AbortSignal, token?: string, isRead?: boolean, timeoutMs?: number }} options
  */
-export async function apiRequest(method, path, { body, signal, token = secret(), isRead = method === "GET" } = {}) {
+export async function apiRequest(method, path, options = {}) {
+  const { body, signal, token = secret(), isRead = method === "GET", timeoutMs = isRead ? READ_TIMEOUT_MS : WRITE_TIMEOUT_MS } = options;
+  const waitMs = Number(/[?&]wait=(\d+)s/.exec(path)?.[1] ?? 0) * 1000;
+  const timeout = new AbortController();
+  const timer = setTimeout(() => timeout.abort(), timeoutMs + waitMs);
   let response;
   try {
     const headers = token ? { "X-Consul-Token": token } : {};
     // Proves that a write is same-origin, also behind a plain HTTP proxy that rewrites the Host header.
     if (method !== "GET") headers["X-Kvnode-UI"] = "1";
-    const sent = fetch(isRead ? withStale(path) : path, { method, body, signal, headers, cache: "no-store" });
+    const sent = fetch(isRead ? withStale(path) : path, { method, body, signal: AbortSignal.any([timeout.signal, signal ?? timeout.signal]), headers, cache: "no-store" });
     response = await (signal ? sent : shownWaiting(sent));
   } catch (error) {
     if (signal?.aborted) throw error;
     const unknown = isRead ? "" : " The change may or may not have been applied.";
-    throw new Error("The node is unreachable." + unknown);
+    throw new Error((timeout.signal.aborted ? "The node does not respond." : "The node is unreachable.") + unknown);
+  } finally {
+    clearTimeout(timer);
   }
+  if (isRead && options.token === undefined && token !== secret()) return apiRequest(method, path, options); // the response belongs to the previous user
   const node = response.headers.get("X-Kvnode-Node");
   if (node) $("node").textContent = `served by ${node}`;
   if (!response.ok && response.status !== 404) {

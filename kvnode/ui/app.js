@@ -8,12 +8,13 @@ import { nodesView, servicesView } from "./catalog.js";
 import { changesView, loadRecent } from "./changes.js";
 import { clusterView } from "./cluster.js";
 import { startDiff } from "./diff.js";
-import { $, onChanged, toast } from "./dom.js";
-import { closeKey, mayLeave, newKey, openKey, openedKey, refreshKey, startEditor } from "./editor.js";
+import { $, onChanged } from "./dom.js";
+import { closeKey, forgetKey, handOver, mayLeave, newKey, openKey, openedKey, renewKey, startEditor } from "./editor.js";
 import { startFolder } from "./folder.js";
-import { watchKeys, isFound, listedPrefix, loadKeys, markKey, revealKey, startKeys } from "./keys.js";
+import { keepCurrent, renew } from "./freshness.js";
+import { forgetKeys, watchKeys, isFound, listedPrefix, loadKeys, markKey, revealKey, startKeys } from "./keys.js";
 import { loadOverview } from "./overview.js";
-import { clearPage, drawPage, startPage } from "./page.js";
+import { clearPage, drawPage, shownPage, startPage } from "./page.js";
 import { may } from "./permissions.js";
 import { startSearch } from "./search.js";
 import { locksView } from "./sessions.js";
@@ -22,8 +23,6 @@ import { drawTimes } from "./timestamps.js";
 import { startUndo } from "./undo.js";
 import { usageView } from "./usage.js";
 
-const POLL_MS = 5000;
-const OVERVIEW_POLL_MS = 2000;
 const PAGES = { // see `page.js`
   changes: changesView, services: servicesView, nodes: nodesView, locks: locksView, cluster: clusterView, usage: usageView, acls: aclsView,
 };
@@ -31,7 +30,6 @@ const PAGES = { // see `page.js`
 let place = null; // the URL fragment of the current view
 let view = ""; // "overview", "keys" or a key of PAGES
 let readPage = null; // returns the current page; null in the overview and the keys view
-let isPolled = true; // false for a page that is read again only on request
 let level = ""; // the prefix of the listed folder
 
 function decoded(text) {
@@ -71,18 +69,38 @@ async function showKeys(hash) {
   revealKey();
 }
 
-async function loadPage() {
+async function showPage(read) {
   const mine = readPage;
   try {
-    const page = await mine?.();
-    if (page && mine === readPage) {
-      isPolled = !page.isCostly;
-      drawPage(page);
-    }
+    const page = await read?.();
+    if (page && mine === readPage) drawPage(page);
   } catch (error) {
-    if (mine === readPage) $("page-problem").textContent = ($("page-body").firstChild ? "This page is out of date. " : "") + error.message;
+    if (mine !== readPage) return;
+    if (error.status !== 403 && $("page-body").firstChild) throw error;
+    clearPage($("page-title").textContent);
+    $("page-problem").textContent = error.message;
   }
 }
+
+const loadPage = keepCurrent({
+  load: () => showPage(readPage),
+  poll: (hasFailed) => showPage(readPage && shownPage().isCostly && !hasFailed ? shownPage().update : readPage),
+  forget() {
+    closeViewDialogs();
+    clearPage($("page-title").textContent);
+  },
+});
+
+const loadKeysView = keepCurrent({
+  async load() {
+    if (view !== "keys" || place !== location.hash) return;
+    await (openedKey() === null ? showKeys(place) : Promise.all([loadKeys(), renewKey()]));
+  },
+  forget() {
+    forgetKey();
+    forgetKeys();
+  },
+});
 
 const focusMain = () => document.querySelector("main > :not([hidden]) h1").focus({ preventScroll: true });
 
@@ -107,11 +125,11 @@ async function route() {
   const [, kind, encoded = "", query] = /^#(overview|changes|services|nodes|locks|cluster|usage|acls)(?:\/([^?]*))?(\?.*)?$/.exec(place || homeHash()) ?? [];
   const name = decoded(encoded);
   view = kind ?? "keys";
-  isPolled = true;
   readPage = PAGES[view] ? () => PAGES[kind](name, new URLSearchParams(query)) : null;
   const label = showView();
   document.title = [kind ? name : parseKey(place).path, label, "kvnode"].filter(Boolean).join(" · ");
   if (view === "keys") {
+    loadPage(); // an earlier page is no longer out of date
     await showKeys(place);
     return;
   }
@@ -135,12 +153,10 @@ function placed(key) {
 }
 
 const create = () => { if ($("create").checkVisibility()) location.hash = hashOf(level) + "?new"; };
-const refresh = () => Promise.all([loadOverview(), ...(view === "keys" ? [loadKeys(), refreshKey()] : [loadPage()])])
-  .catch((error) => toast(error.message, true));
 
 function showFolder(prefix) {
   location.hash = hashOf(prefix);
-  refresh();
+  renew();
 }
 
 // Moves the focus through the key list or a table with the arrow keys, starting from its filter field.
@@ -162,45 +178,25 @@ function onKey(event) {
   }
   if (event.key === "ArrowDown" || event.key === "ArrowUp") moveInList(event, event.key === "ArrowDown" ? 1 : -1);
   if (event.target.closest("input, code-editor") || event.ctrlKey || event.metaKey || event.altKey) return;
-  const action = { n: create, r: refresh, e: () => $("value").focus(), "/": () => $(view === "keys" ? "filter" : "page-filter").focus() }[event.key];
+  const action = { n: create, r: renew, e: () => $("value").focus(), "/": () => $(view === "keys" ? "filter" : "page-filter").focus() }[event.key];
   if (action) {
     event.preventDefault();
     action();
   }
 }
 
+// Shows the view for a new token. Without a URL fragment, the token's rights select the view.
 function reloadView() {
   if (isSigningIn()) return;
-  loadOverview();
-  if (mayLeave()) {
-    place = null;
-    route();
-  }
-}
-
-// Reloads the view when a leader is back. The user did not request this, so it must not prompt about unsaved
-// changes.
-function showMissing() {
-  if (openedKey() !== null) loadKeys();
-  else if (view !== "keys") loadPage();
+  if (!location.hash) place = null;
+  if (location.hash === place) renew();
   else {
-    place = null;
     route();
+    loadOverview();
   }
 }
 
-// Calls `load` repeatedly while the page is visible. Calls never overlap, even if the node is slow.
-function poll(load, intervalMs = () => POLL_MS) {
-  setTimeout(async () => {
-    try {
-      if (!document.hidden && !isSigningIn()) await load();
-    } finally {
-      poll(load, intervalMs);
-    }
-  }, intervalMs());
-}
-
-$("refresh").addEventListener("click", refresh);
+$("refresh").addEventListener("click", renew);
 $("create").addEventListener("click", create);
 $("skip").addEventListener("click", focusMain);
 for (const close of document.querySelectorAll("[data-close]")) close.addEventListener("click", () => close.closest("dialog").close());
@@ -208,9 +204,9 @@ window.addEventListener("hashchange", route);
 window.addEventListener("keydown", onKey);
 
 $("first-command").textContent = `curl -X PUT -d hello ${new URL("../kv/greeting", location)}`;
-onChanged(refresh);
-startSignIn(reloadView, mayLeave);
-startStale(reloadView, showMissing);
+onChanged(renew);
+startSignIn(reloadView, mayLeave, handOver);
+startStale(renew, () => { loadKeysView(); loadPage(); });
 startPage();
 startAclEditor();
 startKeys();
@@ -223,8 +219,5 @@ startEditor(placed);
 await resumeSignIn();
 await loadAccess();
 reloadView();
-poll(loadAccess);
-poll(() => isPolled && loadPage());
-poll(() => loadRecent(listedPrefix()));
-poll(drawTimes);
-poll(loadOverview, () => (view === "overview" ? OVERVIEW_POLL_MS : POLL_MS));
+keepCurrent({ poll: () => loadRecent(listedPrefix()) });
+keepCurrent({ poll: drawTimes });

@@ -2,8 +2,9 @@
 // Recent writes: the page that lists them, and the short list next to the keys of a folder.
 
 import { ADMIN_HASH, adminChangesView } from "./admin-changes.js";
-import { hashOf, keyHashOf, secret } from "./api.js";
+import { hashOf, keyHashOf } from "./api.js";
 import { $, button, element, make, redraw, toast } from "./dom.js";
+import { keepCurrent } from "./freshness.js";
 import { accessorOf } from "./history.js";
 import { drawPage, filtered, link, table } from "./page.js";
 import { ago, dateOf } from "./timestamps.js";
@@ -203,7 +204,6 @@ export async function changesView(prefix, parameters) {
  * The short list next to the keys of a folder.
  * @typedef {object} Recent
  * @property {string | null} prefix
- * @property {string} token
  * @property {Write[]} writes
  * @property {number} index The index at which `writes` is current.
  * @property {boolean} isLoading
@@ -211,6 +211,14 @@ export async function changesView(prefix, parameters) {
 
 /** @type {Recent | null} */
 let recent = null;
+
+keepCurrent({
+  forget() {
+    recent = null;
+    $("recent").hidden = true;
+    $("recent-writes").replaceChildren();
+  },
+});
 
 /**
  * Adds the new writes to those of the short list. It is polled, so it folds only after a write, and
@@ -234,8 +242,8 @@ async function readRecent(prefix, list) {
  * @param {string | null} prefix
  */
 export async function loadRecent(prefix) {
-  if (recent?.prefix !== prefix || recent.token !== secret()) {
-    recent = { prefix, token: secret(), writes: [], index: 0, isLoading: false };
+  if (recent?.prefix !== prefix) {
+    recent = { prefix, writes: [], index: 0, isLoading: false };
     $("recent").hidden = true;
   }
   const list = recent;

@@ -6,9 +6,10 @@ import { failureOf, readCluster } from "./members.js";
 import { badge, code, hiddenBy, message, panel, quiet, table, tile } from "./page.js";
 import { may } from "./permissions.js";
 
+const SNAPSHOT_TIMEOUT_MS = 600_000; // the node builds the archive before it responds
 const LEVELS = { leader: "accent", follower: "passing", "read-replica": "passing", unreachable: "critical" };
 
-export const roleBadge = ({ role }) => badge(LEVELS[role] ?? "warning", role);
+export const roleBadge = ({ role }) => badge(`role ${LEVELS[role] ?? "warning"}`, role);
 export const numberColumn = (heading, field) => [heading, (member) => (member.reachable ? member[field].toLocaleString() : ""), "number"];
 
 export function clusterTiles({ members, problems, reachable, up, leader, quorum, tolerance }, href) {
@@ -37,7 +38,7 @@ const transfer = ({ name, node_id: id }) => perform(
 async function downloadSnapshot() {
   toast("Saving a snapshot…");
   try {
-    const response = await apiRequest("GET", "../v1/snapshot?unconfirmed");
+    const response = await apiRequest("GET", "../v1/snapshot?unconfirmed", { timeoutMs: SNAPSHOT_TIMEOUT_MS });
     const archive = await response.blob();
     const name = `kvnode-${new Date().toISOString().slice(0, 19).replaceAll(":", "")}Z.snap`;
     saveFile(archive, name);

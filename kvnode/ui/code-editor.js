@@ -77,6 +77,7 @@ class CodeEditor extends HTMLElement {
   #isReadOnly = false;
   #isHexDump = false;
   #access = new Compartment();
+  #history = new Compartment();
   #text = { of: null, is: "" };
   #view;
 
@@ -99,7 +100,7 @@ class CodeEditor extends HTMLElement {
         // Preserve any "\r" in the value. Only pasted text has its line endings normalized.
         EditorState.lineSeparator.of("\n"),
         EditorView.clipboardInputFilter.of((text) => text.replace(/\r\n?/g, "\n")),
-        history(), highlightSpecialChars(), bracketMatching(), search({ top: true }), mistake,
+        this.#history.of(history()), highlightSpecialChars(), bracketMatching(), search({ top: true }), mistake,
         // Tab is deliberately unbound, so it moves the focus to the next field.
         keymap.of([...defaultKeymap, ...historyKeymap, ...searchKeymap]),
         syntaxHighlighting(COLOURS), THEME,
@@ -128,6 +129,11 @@ class CodeEditor extends HTMLElement {
   // Replaces the text and clears the undo history.
   begin(text) {
     this.#view.setState(this.#stateOf(text));
+  }
+
+  // Clears the undo history, and keeps the text and the cursor.
+  clearUndo() {
+    for (const extension of [[], history()]) this.#view.dispatch({ effects: this.#history.reconfigure(extension) });
   }
 
   setMode({ isReadOnly, isHexDump }) {

@@ -1,11 +1,11 @@
 // The right-hand pane, which shows, edits, saves and deletes one key. Unsaved edits are never discarded without
 // the user's consent: a concurrent change is displayed next to them.
 
-import { allowed, may } from "./permissions.js";
+import { allowed, isGrantedTo, may } from "./permissions.js";
 import { Watcher } from "./watch.js";
 import { describeBreakage } from "./code-editor.js";
 import { apiRequest, deleteKey, keyHashOf, keyPath, readKey, secret, withStale, writeKey } from "./api.js";
-import { loadHistory, purgeHistory, readHistory } from "./history.js";
+import { clearHistory, loadHistory, purgeHistory, readHistory } from "./history.js";
 import { $, counted, make, perform, saveFile, toast } from "./dom.js";
 import { asBytes, asDuration } from "./encoding.js";
 import { formatDuration, timeOf } from "./timestamps.js";
@@ -32,6 +32,14 @@ const isDirty = () => key !== null && !$("form").inert
 
 export const mayLeave = () => !isDirty()
   || confirm(`Discard unsaved changes to ${key === "" ? "the new key" : key}?`);
+
+// Whether another token may take over the editor. Unsaved edits stay for one that may save them.
+export async function handOver(token) {
+  if (!isDirty() || await isGrantedTo(token, `key:write:one:${key || $("key").value}`)) return true;
+  if (!mayLeave()) return false;
+  closeKey();
+  return true;
+}
 
 // --- rendering ---------------------------------------------------------------------------------
 
@@ -71,6 +79,13 @@ function drawNotice(text = "") {
   $("news-text").textContent = text;
 }
 
+function drawRights() {
+  $("form").classList.toggle("read-only", !isWritable);
+  $("flags").readOnly = !isWritable;
+  $("purge").hidden = !may.writeCluster;
+  drawValue();
+}
+
 function draw() {
   const creating = key === "";
   $("form").inert = false;
@@ -79,9 +94,6 @@ function draw() {
   if (key === null) return;
   $("form-title").textContent = creating ? "New key" : key;
   $("key-field").hidden = $("ttl-field").hidden = !creating;
-  $("form").classList.toggle("read-only", !isWritable);
-  $("flags").readOnly = !isWritable;
-  $("purge").hidden = !may.writeCluster;
   $("key").disabled = !creating; // a hidden required field would block form submission
   $("download").hidden = $("delete").hidden = base.index === 0;
   if (base.index) $("download").href = withStale(`${keyPath(key)}?raw`);
@@ -89,7 +101,7 @@ function draw() {
   drawMetadata();
   drawNotice();
   drawHistory();
-  drawValue();
+  drawRights();
 }
 
 function show(name, entry) {
@@ -100,8 +112,8 @@ function show(name, entry) {
 }
 
 function drawHistory() {
-  if (!key || !$("past").open) return;
-  loadHistory(key, replaceValue);
+  if (key && $("past").open) loadHistory(key, replaceValue);
+  else clearHistory();
 }
 
 // --- reading -------------------------------------------------------------------------------------
@@ -129,7 +141,7 @@ function watch() {
   else watcher.start((options) => readKey(name, options), base.index, ({ entry }) => applyUpdate(entry));
 }
 
-export async function refreshKey() {
+async function refreshKey() {
   const name = key;
   if (!name) return;
   const { entry } = await readKey(name);
@@ -142,16 +154,55 @@ export function closeKey() {
   draw();
 }
 
+// Removes everything but unsaved edits from the editor.
+export function forgetKey() {
+  clearHistory();
+  if (isDirty()) return;
+  closeKey();
+  show(null, BLANK);
+}
+
+// Reads the open key, its history and the right to write it again. Earlier values may have been erased, so Ctrl+Z
+// must not bring them back.
+export async function renewKey() {
+  const name = key;
+  $("value").clearUndo();
+  if (!name) return;
+  if ($("form").inert) {
+    await openKey(name);
+    return;
+  }
+  drawHistory();
+  const [mayWrite] = await allowed(`key:write:one:${name}`);
+  if (key !== name || $("form").inert) return;
+  isWritable = mayWrite;
+  drawRights();
+  await refreshKey();
+  const isDeleted = () => key === name && (!base.index || theirs === null) && !isDirty();
+  if (isDeleted() && (await lastValueOf(name)).isPurged && isDeleted()) {
+    forgetKey();
+    onKeyChanged(null);
+  }
+  if (key !== name) return;
+  $("value").clearUndo();
+  watch();
+}
+
+// Returns the revision with the last value of a deleted key, and its `deletion`.
+async function lastValueOf(name) {
+  const { revisions } = await readHistory(name, 2); // the newest revision is the delete
+  return { ...revisions.find((revision) => revision.content || revision.isPurged), deletion: revisions[0] };
+}
+
 // Shows the last value of a deleted key. Returns false if the history has none and the key is still the open
 // one.
 async function showDeleted(name) {
-  const { revisions } = await readHistory(name, 2); // the newest revision is the delete
-  const { content, isPurged } = revisions.find((revision) => revision.content || revision.isPurged) ?? {};
+  const { content, isPurged, deletion } = await lastValueOf(name);
   if (isPurged) throw new Error(`${name} was deleted, and its values were erased from the history.`);
   if (!content || key !== name) return key !== name;
   show(name, { ...BLANK, ...content });
-  const how = revisions[0].by === "expire" ? "This key expired" : "This key was deleted";
-  drawNotice(`${how} at index ${revisions[0].index}. Its last value is shown. Save it to restore the key without a TTL.`);
+  const how = deletion.by === "expire" ? "This key expired" : "This key was deleted";
+  drawNotice(`${how} at index ${deletion.index}. Its last value is shown. Save it to restore the key without a TTL.`);
   watch();
   return true;
 }
@@ -279,11 +330,6 @@ function purge() {
   perform(`Erase all earlier values of ${name} from the history, also under the names that it was moved from or to? This cannot be undone. Snapshots that were already saved keep them.`, async () => {
     const { moved, remaining, isFiltered } = await purgeHistory(name);
     for (const each of [name, ...moved]) forgetUndo(each);
-    if (key === name && (base.index || isDirty())) drawHistory();
-    else if (key === name) { // the editor shows an erased value
-      closeKey();
-      onKeyChanged(null);
-    }
     if (remaining) alert(`An erased value of ${name} can still be read.\n\n${remaining}`);
     return `Erased the earlier values of ${[name, ...moved].join(", ")}.${isFiltered ? " Keys that you may not read were not searched for copies." : ""}`;
   }, (message) => message);

@@ -48,6 +48,7 @@ export async function loadHealth() {
   ]);
   const leader = cluster ? cluster.leader : await read(getJson("../v1/status/leader")); // needs no permission
   if (leader) leaderSeen();
+  $("console").classList.toggle("leaderless", !leader && leader !== null);
   const problems = [
     ...leader === null ? [] : clusterProblems({ ...cluster, leader }),
     ...[...failures.values()]

@@ -4,6 +4,7 @@ import { apiRequest, exactFlags, getJson, keyPath, routePath } from "./api.js";
 import { showDiff } from "./diff.js";
 import { $, button, counted, make, redraw } from "./dom.js";
 import { asContent, decodeBase64 } from "./encoding.js";
+import { keepCurrent } from "./freshness.js";
 import { hasAcls, may } from "./permissions.js";
 import { ownToken } from "./sign-in.js";
 import { dateOf, timeOf } from "./timestamps.js";
@@ -34,6 +35,7 @@ export async function purgeHistory(key) {
 }
 
 const descriptions = new Map(); // promises of token descriptions, by accessor ID
+keepCurrent({ load: () => descriptions.clear() });
 
 // Returns the start of a token's accessor ID, after the name of the person who has it. A token without a person
 // is shown by its description instead, if that can be read.
@@ -75,12 +77,15 @@ function revisionRow(key, revisions, at, use) {
 
 let latest = null; // identifies the latest request; responses to earlier ones are ignored
 
+export function clearHistory() {
+  latest = null;
+  $("revisions").replaceChildren();
+  $("past-note").textContent = "";
+}
+
 // Shows a key's history. `use` is called with the content of the revision that the user selects.
 export async function loadHistory(key, use) {
-  if (latest?.key !== key) { // the list still shows another key
-    $("revisions").replaceChildren();
-    $("past-note").textContent = "";
-  }
+  if (latest?.key !== key) clearHistory(); // the list still shows another key
   const mine = latest = { key };
   try {
     const [{ revisions, more }, reach] = await Promise.all([readHistory(key, 50), readReach(key).then(describeReach, () => "")]);
@@ -89,6 +94,8 @@ export async function loadHistory(key, use) {
     redraw($("revisions"), ...revisions.map((_, at) => revisionRow(key, revisions, at, use)));
     $("past-note").textContent = more ? "Older revisions are not shown." : reach;
   } catch (error) {
-    if (latest === mine) $("past-note").textContent = error.message;
+    if (latest !== mine) return;
+    clearHistory();
+    $("past-note").textContent = error.message;
   }
 }

@@ -118,6 +118,15 @@ async function readNames(level, { after, signal } = {}) {
   };
 }
 
+export function forgetKeys() {
+  watcher.stop();
+  [index, names, isTruncated, found, access] = [0, [], false, null, {}];
+  refreshPreviews(true);
+  if (prefix === null) return;
+  drawCrumbs();
+  draw();
+}
+
 export async function loadKeys(level = prefix) {
   if (level !== prefix) {
     [prefix, index, names, isTruncated, found, shown] = [level, 0, [], false, null, PAGE_KEYS];

@@ -3,11 +3,13 @@
 import { catalogNote, isDown, SERVICE_COLUMNS, total } from "./catalog.js";
 import { clusterTiles, numberColumn, roleBadge } from "./cluster.js";
 import { $, counted, make, redraw } from "./dom.js";
+import { keepCurrent, POLL_MS } from "./freshness.js";
 import { loadGraphs } from "./graphs.js";
 import { loadHealth } from "./health.js";
 import { hiddenBy, link, message, panel, table, tile } from "./page.js";
 import { may } from "./permissions.js";
 
+const VISIBLE_POLL_MS = 2000;
 const PROBLEMS_MAX = 5;
 const SERVICES_MAX = 6;
 
@@ -65,6 +67,14 @@ function draw(health) {
 }
 
 // Reads the health and the metrics, and updates the indicator and the overview.
-export async function loadOverview() {
-  await Promise.all([loadHealth().then(draw), $("overview-view").hidden || loadGraphs()]);
-}
+const load = () => Promise.all([loadHealth().then(draw), $("overview-view").hidden || loadGraphs()]);
+
+export const loadOverview = keepCurrent({
+  load,
+  poll: load,
+  intervalMs: () => ($("overview-view").hidden ? POLL_MS : VISIBLE_POLL_MS),
+  forget() {
+    for (const id of ["problems", "tiles", "summaries"]) $(id).replaceChildren();
+    $("charts").hidden = true;
+  },
+});

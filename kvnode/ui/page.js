@@ -2,13 +2,16 @@
 //
 // Such a view is an async function that returns a page: a `title`, a `body` function that returns elements, and
 // optionally a `parent` link, a `badge`, `actions`, a `note` and the label of a `filter` field, whose text
-// Enter passes to `onEnter`. A page that `isCostly` is not polled.
+// Enter passes to `onEnter`. A page that `isCostly` states its age (`readAt`, by default now), and
+// is polled only if it has an `update` function, which returns the next page.
 
 import { $, make, redraw } from "./dom.js";
 
 const ROWS_MAX = 500;
 
 let page = null;
+
+export const shownPage = () => page;
 
 export const link = (href, text, className = "") => make("a", { href, className }, text);
 export const code = (text) => make("code", {}, text);
@@ -53,6 +56,7 @@ export function table(columns, rows, empty) {
 }
 
 export function drawPage(next = page) {
+  if (next !== page) $("page-age").textContent = next.isCostly ? `as of ${(next.readAt ?? new Date()).toLocaleTimeString()}` : "";
   page = next;
   $("page-title").textContent = page.title;
   redraw($("page-parent"), ...page.parent ? [link(...page.parent), " /"] : []);

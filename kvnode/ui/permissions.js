@@ -25,13 +25,18 @@ export const may = Object.fromEntries(Object.keys(GENERAL).map((name) => [name, 
 let enabled = null; // whether ACLs are enabled; null if unknown
 export const hasAcls = () => enabled;
 
-const check = (permissions) => getJson("api/permissions?stale", permissions);
+const check = (permissions, token) => getJson("api/permissions?stale", permissions, token);
 
+// Updates `may`, and returns a string that changes whenever the token's rules do.
 export async function loadPermissions() {
-  const { ACLs, Allowed } = await check(Object.values(GENERAL));
+  const { ACLs, Allowed, Rights } = await check(Object.values(GENERAL));
   enabled = ACLs;
   Object.keys(GENERAL).forEach((name, at) => { may[name] = Allowed[at]; });
+  return Rights;
 }
+
+// Whether a token other than the current one is known to have a permission.
+export const isGrantedTo = (token, permission) => check([permission], token).then(({ Allowed }) => Allowed[0], () => false);
 
 // Returns one boolean per permission, which has the format `resource:access:scope:name`. The scope is `one`
 // for a name, and `all` or `any` for a prefix. If the check fails, the action stays available.

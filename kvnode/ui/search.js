@@ -1,6 +1,7 @@
 // Finding keys: the folder filter, the search in subfolders and values, and the list of deleted keys.
 
 import { DeletedKeys } from "./deleted.js";
+import { keepCurrent } from "./freshness.js";
 import { linkOf, listedNames, listedPrefix, listFound } from "./keys.js";
 import { apiRequest, hashOf, readPage, routePath } from "./api.js";
 import { $, counted, make, toast } from "./dom.js";
@@ -84,14 +85,16 @@ function setDeleted(state) {
   $("keys-view").classList.toggle("deleted", Boolean(state));
 }
 
+function listDeleted() {
+  setDeleted(new DeletedKeys(listedPrefix(), begin(), () => deleted && toggleDeleted()));
+  return deleted.load();
+}
+
 function toggleDeleted() {
   const leave = deleted !== null;
   $("search").reset();
   if (leave) listFound(null);
-  else {
-    setDeleted(new DeletedKeys(listedPrefix(), begin(), () => deleted && toggleDeleted()));
-    deleted.load();
-  }
+  else listDeleted();
 }
 
 // --- input -------------------------------------------------------------------------------------------------
@@ -122,4 +125,11 @@ export function startSearch() {
     setDeleted(null);
   });
   $("deleted").addEventListener("click", toggleDeleted);
+  keepCurrent({
+    load: () => listedPrefix() !== null && (deleted ? listDeleted() : search()),
+    forget(isNewUser) {
+      begin();
+      if (isNewUser) $("search").reset();
+    },
+  });
 }

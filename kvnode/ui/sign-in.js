@@ -2,6 +2,7 @@
 
 import { getJson, hashOf, secret, setLocalReads, setSecret } from "./api.js";
 import { $, button, make, redraw } from "./dom.js";
+import { forgetAll, keepCurrent, renew } from "./freshness.js";
 import { finishLogin, listProviders, revokeLogin, startLogin } from "./oidc.js";
 import { hasAcls, loadPermissions, may } from "./permissions.js";
 import { lacksLeader } from "./reasons.js";
@@ -10,8 +11,9 @@ const FOLDERS_MAX = 20;
 
 let token = null; // the current token, once the node has described it
 let prefixes = null; // the key prefixes that it may write, once they are known
+let rights; // identifies its rules, once they are known
 let isSkipped = false; // whether the user chose to continue without a token
-let whenChanged; // see `startSignIn`
+let whenChanged, mayHandOver; // see `startSignIn`
 
 export const ownToken = () => token;
 export const ownFolder = () => (prefixes?.length === 1 && prefixes[0].endsWith("/") ? prefixes[0] : "");
@@ -70,38 +72,69 @@ function drawFolders() {
   if (prefixes) redraw($("own-folders"), prefixes.length ? "You may write under" : "You may not write in any folder.", ...prefixes.slice(0, FOLDERS_MAX).map(folderLink), prefixes.length > FOLDERS_MAX ? "…" : "");
 }
 
+function setToken(value) {
+  setSecret(value);
+  token = prefixes = null;
+  rights = undefined;
+  $("toast").hidden = true;
+  drawFolders();
+  forgetAll(true);
+}
+
+async function readToken() {
+  const latest = await loadPermissions() ?? rights; // behind a load balancer, a node of 0.9.0 omits them
+  const haveChanged = rights !== undefined && latest !== rights;
+  rights = latest;
+  if (haveChanged) {
+    token = prefixes = null;
+    forgetAll(false);
+    renew();
+  }
+  if (hasAcls() && secret()) token ??= await getJson("../v1/acl/token/self?stale");
+  if (token) prefixes ??= await getJson("api/folders?stale").catch(() => null); // signing in works without them
+}
+
 // Rereads the token's permissions. Opens the sign-in screen if the token is no longer valid, or if there is
 // none and anonymous requests may read nothing.
-export async function loadAccess() {
+async function readAccess() {
   let isOutage = false;
   try {
-    await loadPermissions();
-    if (hasAcls() && secret()) token ??= await getJson("../v1/acl/token/self?stale");
-    if (token) prefixes ??= await getJson("api/folders?stale").catch(() => null); // signing in works without them
+    await readToken();
   } catch (error) {
     isOutage = isUnconfirmed(error);
     if (isUnknownToken(error) && secret()) {
-      setSecret("");
-      token = prefixes = null;
+      setToken("");
       showScreen(true, "Your token has expired or was deleted. Sign in again.");
-    } else if (!isOutage) return; // other requests report the failure
+    } else if (!isOutage) throw error;
   }
   setLocalReads(!isOutage);
   drawFolders();
   $("access").hidden = !hasAcls() && !isOutage;
-  $("access").textContent = secret() ? token?.Person?.Name || token?.Description || "Signed in" : "Sign in";
+  $("access").textContent = !secret() ? "Sign in" : token ? token.Person?.Name || token.Description || "Signed in" : "Token not verified";
   if (secret() || isSkipped || isSigningIn()) return;
   if (isOutage && hasAcls() === null) showScreen(true, "The cluster has no leader. Sign in to see its members.");
   else if (!Object.values(may).includes(true)) showScreen(true);
 }
 
+export const loadAccess = keepCurrent({ load: readAccess, poll: readAccess });
+
 async function use(value) {
-  setSecret(value);
-  token = prefixes = null;
-  $("toast").hidden = true;
+  if (!await mayHandOver(value)) return;
+  isSkipped ||= !value;
+  setToken(value);
   showScreen(false);
   await loadAccess();
   whenChanged();
+}
+
+// Throws if the node rejects a token. In a long outage it describes no token, but still checks those that read its members.
+async function verify(value) {
+  try {
+    await getJson("../v1/acl/token/self?stale", undefined, value);
+  } catch (error) {
+    if (!isUnconfirmed(error)) throw error;
+    await getJson("api/cluster", undefined, value).catch((denial) => { if (isUnknownToken(denial)) throw denial; });
+  }
 }
 
 async function signIn(event) {
@@ -110,7 +143,7 @@ async function signIn(event) {
   $("token-problem").textContent = "";
   try {
     if (!/^[ -~]+$/.test(value)) throw new Error("A secret ID contains only ASCII characters. Check what you pasted.");
-    await getJson("../v1/acl/token/self?stale", undefined, value);
+    await verify(value);
   } catch (error) {
     if (!isUnconfirmed(error)) {
       $("token-problem").textContent = isUnknownToken(error)
@@ -145,15 +178,12 @@ async function describe() {
   $("token-box").showModal();
 }
 
-// `changed` is called after the token has changed. `mayLeave` confirms that unsaved edits may be discarded.
-export function startSignIn(changed, mayLeave) {
-  whenChanged = changed;
+// `changed` is called after the token has changed. `mayLeave` and `handOver` are those of `editor.js`.
+export function startSignIn(changed, mayLeave, handOver) {
+  [whenChanged, mayHandOver] = [changed, handOver];
   $("access").addEventListener("click", () => (secret() ? describe() : showScreen(true)));
   $("token-form").addEventListener("submit", signIn);
-  $("anonymous").addEventListener("click", () => {
-    isSkipped = true;
-    use("");
-  });
+  $("anonymous").addEventListener("click", () => use(""));
   $("sign-out").addEventListener("click", async () => {
     if (!mayLeave()) return;
     await revokeLogin(token?.AccessorID);

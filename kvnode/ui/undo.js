@@ -3,6 +3,7 @@
 
 import { $, toast } from "./dom.js";
 import { asBytes, encodeBase64 } from "./encoding.js";
+import { keepCurrent } from "./freshness.js";
 import { applySteps, describeEffect, readLimits, readUndo } from "./restore.js";
 import { Review } from "./review.js";
 import { CHANGED_AGAIN, planUndo, stepOf } from "./undo-plan.js";
@@ -67,6 +68,11 @@ async function restore(deletion) {
   }
 }
 
+function dismiss() {
+  offers.length = 0;
+  draw();
+}
+
 export function startUndo() {
   $("undo-do").addEventListener("click", () => {
     const { text, deletion } = offers.pop();
@@ -74,8 +80,6 @@ export function startUndo() {
     if (deletion.entries) restore(deletion);
     else new Review({ prefix: deletion.name, index: deletion.index, keys: deletion.count, description: text }).open();
   });
-  $("undo-close").addEventListener("click", () => {
-    offers.length = 0;
-    draw();
-  });
+  $("undo-close").addEventListener("click", dismiss);
+  keepCurrent({ forget: (isNewUser) => isNewUser && dismiss() });
 }

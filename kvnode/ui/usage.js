@@ -69,17 +69,27 @@ export async function usageView(prefix) {
     const others = quotas.filter(({ Prefix }) => Prefix.startsWith(prefix) && !shown.some((row) => row.Prefix === Prefix));
     return others.length ? [heading("Other quotas"), table(columns, others)] : [];
   };
-  const sections = await Promise.all([
+  const readAt = new Date();
+  const readClients = async () => {
+    if (prefix) return {};
+    if (!may.readCluster) return { clients: [panel(message(hiddenBy("The clients are", "operator:read")))] };
+    return getJson("../usage/cluster?limit=100").then(
+      (usage) => ({ clients: clientTables(usage), isPartial: usage.Members.some((member) => member.Error) }),
+      (error) => ({ clients: failed(error), isPartial: true }));
+  };
+  const [limits, keys, first] = await Promise.all([
     prefix || !may.readCluster ? [] : getJson("../limits").then(limitTable, failed),
     getJson(`../usage/keys/${encode(prefix)}?limit=100`).then(keyTable, failed),
-    prefix ? [] : !may.readCluster ? [panel(message(hiddenBy("The clients are", "operator:read")))]
-      : getJson("../usage/cluster?limit=100").then(clientTables, failed),
+    readClients(),
   ]);
   const parent = prefix.replace(/[^/]*\/?$/, "");
-  return {
+  const pageOf = ({ clients = [], isPartial }) => ({
     title: prefix || "Usage",
     parent: prefix && [usageHash(parent), parent.slice(0, -1) || "Usage"],
     isCostly: true,
-    body: () => sections.flat().map((section) => section.cloneNode(true)),
-  };
+    readAt,
+    update: isPartial ? () => readClients().then(pageOf) : undefined, // without counting the keys again
+    body: () => [...limits, ...keys, ...clients].map((section) => section.cloneNode(true)),
+  });
+  return pageOf(first);
 }

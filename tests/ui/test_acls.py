@@ -97,6 +97,7 @@ async def test_operator_can_sign_in_and_see_the_members_during_a_long_outage(sit
     await site.tab.call("Page.addScriptToEvaluateOnNewDocument", source=_UNCONFIRMED_ACLS)
     await sign_in(site, MANAGEMENT, "#cluster")
     await site.tab.wait_for_text("1 of 1")
+    assert await site.tab.texts("#access") == ["Token not verified"]
     assert await site.tab.run("document.getElementById('stale-switch').hidden")
 
 

@@ -89,9 +89,10 @@ def permissions(request: Request) -> Read:
     def read(view: View) -> tuple[int, Items]:
         """Run one check per step, because each may scan all rules of a large policy."""
         rules = unaudited_authorizer(view)
+        rights = "" if rules is None else rules.digest()
         return view.meta.data_index, Items(
             (rules is None or check(rules) for check in checks),
-            around=lambda allowed: {"ACLs": rules is not None, "Allowed": allowed},
+            around=lambda allowed: {"ACLs": rules is not None, "Rights": rights, "Allowed": allowed},
         )
 
     document = Document(("permissions", texts), read)

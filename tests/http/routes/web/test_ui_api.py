@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from base64 import b64decode
+from unittest.mock import ANY
 
 from kvnode.http.routes.web import ui_api
 from tests.support.acl.client import acl_client
@@ -67,10 +68,22 @@ async def test_permissions_are_checked_for_a_name_or_a_prefix(acl_client):
     }  # fmt: skip
     body = json.dumps(list(expected)).encode()
     response = await acl_client.request("POST", "/ui/api/permissions", body, token["SecretID"])
-    assert response.json == {"ACLs": True, "Allowed": list(expected.values())}
+    assert response.json == {"ACLs": True, "Rights": ANY, "Allowed": list(expected.values())}
     assert (await acl_client.request("POST", "/ui/api/permissions", body, "unknown")).status == 403
     response = await acl_client.request("POST", "/ui/api/permissions", body)  # the management token
-    assert response.json == {"ACLs": True, "Allowed": [True] * len(expected)}
+    assert response.json == {"ACLs": True, "Rights": ANY, "Allowed": [True] * len(expected)}
+
+
+async def test_rights_differ_only_if_the_rules_do(acl_client):
+    async def rights(rules: str) -> str:
+        secret = (await acl_client.token(rules))["SecretID"]
+        response = await acl_client.request("POST", "/ui/api/permissions", b"[]", secret)
+        return response.json["Rights"]
+
+    one, other = 'key "a" { policy = "read" }', 'key "b" { policy = "read" }'
+    assert await rights(f"{one} {other}") == await rights(f"{other} {one}")
+    variants = (one, other, one.replace("read", "write"), one.replace("key", "key_prefix"))
+    assert len({await rights(rules) for rules in variants}) == len(variants)
 
 
 async def test_folders_are_the_writable_prefixes_of_each_token(acl_client):
@@ -88,7 +101,7 @@ async def test_invalid_bodies_are_rejected(start: Start):
     for body in (b'["key"]', b'["door:read:one:"]', b'["key:read:some:"]'):
         assert (await node.request("POST", "/ui/api/permissions", body)).status == 400
     response = await node.request("POST", "/ui/api/permissions", b'["acl:write:one:"]')
-    assert response.json == {"ACLs": False, "Allowed": [True]}
+    assert response.json == {"ACLs": False, "Rights": "", "Allowed": [True]}
 
 
 async def test_other_work_runs_between_permission_checks(start: Start, monkeypatch):
@@ -104,5 +117,5 @@ async def test_other_work_runs_between_permission_checks(start: Start, monkeypat
     monkeypatch.setitem(ui_api._SCOPES, "any", check)
     body = json.dumps(["key:write:any:"] * 20).encode()
     response = await node.request("POST", "/ui/api/permissions", body)
-    assert response.json == {"ACLs": True, "Allowed": [True] * 20}
+    assert response.json == {"ACLs": True, "Rights": ANY, "Allowed": [True] * 20}
     assert len(set(seen)) > 1
