@@ -26,6 +26,8 @@ class HeldKey(NamedTuple):
     waiters: int | None = None
     held_s: int | None = None
     """The seconds for which the session has at least held the key."""
+    is_waiting: bool = False
+    """Whether the key only marks the session as waiting for a slot of a semaphore."""
 
 
 async def with_holders(
@@ -105,6 +107,6 @@ async def keys_by_session(kv: KvnodeClient) -> tuple[dict[str, dict[str, HeldKey
     locks = reply.json() if reply.status == 200 else ()
     for lock in locks:
         held.setdefault(lock["Session"], {})[lock["Key"]] = HeldKey(
-            lock.get("Waiters"), lock.get("HeldSeconds")
+            lock.get("Waiters"), lock.get("HeldSeconds"), lock.get("IsWaiting", False)
         )
     return held, reply.status == 200 and len(locks) < _LISTED_LOCKS_MAX

@@ -4,11 +4,13 @@
 needs. The files are plain ES modules, with no framework and no build step. Each begins with its purpose.
 
 ===========  ==========================================================================================
-Frame        ``app.js`` (entry point and routing), ``freshness.js``, ``page.js``, ``dom.js``, ``timestamps.js``
+Frame        ``app.js`` (entry point and routing), ``freshness.js``, ``page.js``, ``dom.js``,
+             ``timestamps.js``
 Requests     ``api.js``, ``reasons.js``, ``watch.js``, ``permissions.js``, ``sign-in.js``, ``oidc.js``,
              ``oidc-callback.js``
 Overview     ``overview.js``, ``health.js``, ``members.js``, ``graphs.js``, ``chart.js``
-Tables       ``catalog.js``, ``sessions.js``, ``cluster.js``, ``usage.js``, ``acls.js``, ``acl-editor.js``
+Tables       ``catalog.js``, ``sessions.js``, ``cluster.js``, ``usage.js``, ``acls.js``, ``acl-editor.js``,
+             ``grants.js``
 Key list     ``keys.js``, ``previews.js``, ``search.js``, ``deleted.js``, ``folder.js``, ``undo.js``
 Changes      ``changes.js``, ``write-rows.js``, ``writes.js``
 Undo         ``undo-plan.js`` (the rules), ``restore.js``, ``review.js``, ``review-view.js``
@@ -26,8 +28,8 @@ Invariants
 ----------
 - The UI loads nothing from other hosts. Its Content Security Policy has no ``unsafe-*`` source, so inline
   scripts and styles are not allowed.
-- A module that holds data registers with ``freshness.js``, which polls it, marks it as out of date, renews it on
-  Refresh, and removes it when the token or its rights change.
+- A module that holds data registers with ``freshness.js``, which polls it, marks it as out of date, renews
+  it on Refresh, and removes it when the token or its rights change.
 - Stored data is inserted as text, never as markup.
 - A view states when ACLs may hide data, and offers only the actions that the token may take.
 - Saving or deleting a key uses compare-and-set with the displayed index, so it never silently overwrites a

@@ -3,13 +3,13 @@
 import { apiRequest, getJson } from "./api.js";
 import { $, changed, copyText, make, toast } from "./dom.js";
 import { asDuration } from "./encoding.js";
-import { may } from "./permissions.js";
+import { millisecondsOf } from "./timestamps.js";
 
 const FIELDS = {
-  token: ["Description", "Policies", "Roles", "ServiceIdentities", "ExpirationTTL"],
+  token: ["Description", "Policies", "Roles", "TemplatedPolicies", "ServiceIdentities", "NodeIdentities", "ExpirationTTL"],
   policy: ["Name", "Description", "Rules"],
   template: ["Name", "Description", "Rules"],
-  role: ["Name", "Description", "Policies", "ServiceIdentities"],
+  role: ["Name", "Description", "Policies", "TemplatedPolicies", "ServiceIdentities", "NodeIdentities"],
 };
 const LINKS = { Policies: "policies", Roles: "roles" };
 
@@ -37,14 +37,58 @@ async function drawLinks(name, linked) {
       make("input", { type: "checkbox", name, value: ID, checked: linked.some((each) => each.ID === ID) }), Name)));
 }
 
+const namesIn = (text) => text.split(/[\s,;]+/).filter(Boolean);
+const variableOf = ({ TemplateVariables }) => TemplateVariables?.name ?? "";
+
+// Shows a field for the names that fill each template, or a check box if it takes none. Linked templates come first,
+// including deleted ones.
+async function drawTemplates(linked) {
+  const all = await getJson("../v1/acl/templated-policies");
+  const templates = new Set([...linked.map(({ TemplateName }) => TemplateName), ...Object.keys(all).sort((a, b) => a.includes("/") - b.includes("/") || a.localeCompare(b))]);
+  $("acl-templates").replaceChildren(...[...templates].map((template) => {
+    const names = linked.filter(({ TemplateName }) => TemplateName === template).map(variableOf);
+    const takesName = names.length ? names.every(Boolean) : all[template].Schema;
+    const field = make("input", takesName ? { value: names.join(", "), placeholder: "Names, separated by commas" } : { type: "checkbox", checked: names.length > 0 });
+    field.name = `template:${template}`;
+    return make("label", {}, make("span", {}, template), field);
+  }));
+}
+
+// Returns the edited links to templates. Those in `linked` keep their other fields.
+function editedTemplates(linked) {
+  return [...$("acl-templates").querySelectorAll("input")].flatMap((field) => {
+    const TemplateName = field.name.replace("template:", "");
+    const own = linked.filter((each) => each.TemplateName === TemplateName);
+    if (field.type === "checkbox") return !field.checked ? [] : own.length ? own : [{ TemplateName }];
+    return [...new Set(namesIn(field.value))].flatMap((name) => {
+      const kept = own.filter((each) => variableOf(each) === name);
+      return kept.length ? kept : [{ TemplateName, TemplateVariables: { name } }];
+    });
+  });
+}
+
+function nodeIdentityOf(text) {
+  const [NodeName, Datacenter] = text.split(":");
+  if (!Datacenter) throw new Error(`A node identity needs its datacenter, such as ${NodeName}:dc1.`);
+  return { NodeName, Datacenter };
+}
+
+function expiryOf(text) {
+  const duration = asDuration(text, "expiry");
+  const ms = millisecondsOf(duration);
+  if (duration && (ms < 60_000 || ms >= 2 ** 63 / 1e6)) throw new Error("The expiry must be between one minute and 292 years.");
+  return duration || undefined;
+}
+
 // Opens the dialog for an existing object, or for a new one if `id` is undefined.
-export async function editAcl(kind, id) {
+export async function editAcl(kind, id, isEditable = true) {
   const fields = FIELDS[kind].filter((name) => !id || name !== "ExpirationTTL"); // the expiry cannot be changed
   let item;
   try {
     item = id ? await getJson(pathOf(kind, id)) : {};
     if (kind === "template") item = { ...item, Name: item.TemplateName, Rules: item.Template };
     await Promise.all(fields.filter((name) => LINKS[name]).map((name) => drawLinks(name, item[name] ?? [])));
+    if (fields.includes("TemplatedPolicies")) await drawTemplates(item.TemplatedPolicies ?? []);
   } catch (error) {
     toast(error.message, true);
     return;
@@ -52,17 +96,19 @@ export async function editAcl(kind, id) {
   for (const group of $("acl-form").querySelectorAll("[data-field]")) {
     group.hidden = !fields.includes(group.dataset.field);
     for (const element of group.querySelectorAll("input, textarea")) {
-      element.disabled = group.hidden || (!may.writeAcls && element.type === "checkbox");
-      element.readOnly = !may.writeAcls;
+      element.disabled = group.hidden || (!isEditable && element.type === "checkbox");
+      element.readOnly = !isEditable;
     }
   }
   for (const name of ["Name", "Description", "Rules", "ExpirationTTL"]) control(name).value = item[name] ?? "";
   if (kind === "template" && id) control("Name").readOnly = true; // links refer to the name
   control("Rules").placeholder = `key_prefix "${kind === "template" ? "teams/{{.Name}}" : "app"}/" { policy = "read" }`;
   control("ServiceIdentities").value = (item.ServiceIdentities ?? []).map(({ ServiceName }) => ServiceName).join(", ");
-  $("acl-title").textContent = `${!id ? "New" : may.writeAcls ? "Edit" : "View"} ${kind}`;
+  control("NodeIdentities").value = (item.NodeIdentities ?? []).map(({ NodeName, Datacenter }) => `${NodeName}:${Datacenter}`).join(", ");
+  control("Description").required = kind === "token" && !id; // it is the token's only name
+  $("acl-title").textContent = `${!id ? "New" : isEditable ? "Edit" : "View"} ${kind}`;
   $("acl-problem").textContent = "";
-  $("acl-save").hidden = !may.writeAcls;
+  $("acl-save").hidden = !isEditable;
   editing = { kind, id, fields, item, input: input() };
   $("acl-box").showModal();
 }
@@ -73,8 +119,10 @@ function edited({ fields, item }) {
   const identityOf = (name) => item.ServiceIdentities?.find(({ ServiceName }) => ServiceName === name) ?? { ServiceName: name };
   const valueOf = (name) => {
     if (LINKS[name]) return data.getAll(name).map((ID) => ({ ID }));
-    if (name === "ServiceIdentities") return control(name).value.split(/[\s,;]+/).filter(Boolean).map(identityOf);
-    if (name === "ExpirationTTL") return asDuration(control(name).value) || undefined;
+    if (name === "ServiceIdentities") return namesIn(control(name).value).map(identityOf);
+    if (name === "NodeIdentities") return namesIn(control(name).value).map(nodeIdentityOf);
+    if (name === "TemplatedPolicies") return editedTemplates(item.TemplatedPolicies ?? []);
+    if (name === "ExpirationTTL") return expiryOf(control(name).value);
     return name === "Rules" ? control(name).value : control(name).value.trim();
   };
   return { ...item, SecretID: undefined, Hash: undefined, ...Object.fromEntries(fields.map((name) => [name, valueOf(name)])) };
@@ -82,14 +130,14 @@ function edited({ fields, item }) {
 
 async function save(event) {
   event.preventDefault();
-  if (!may.writeAcls || $("acl-save").disabled) return;
+  if ($("acl-save").hidden || $("acl-save").disabled) return;
   const mine = editing;
   const { kind, id, item } = mine;
-  const values = edited(mine);
   const isTemplate = kind === "template";
-  const body = JSON.stringify(isTemplate ? { Description: values.Description, Template: values.Rules } : values);
   $("acl-save").disabled = true;
   try {
+    const values = edited(mine);
+    const body = JSON.stringify(isTemplate ? { Description: values.Description, Template: values.Rules } : values);
     // The ACL API has no compare-and-set, so this catches all but nearly simultaneous changes.
     if (id && (await getJson(pathOf(kind, id))).ModifyIndex !== item.ModifyIndex) {
       throw new Error(`Not saved: another client changed this ${kind}. Close it and open it again.`);

@@ -3,6 +3,7 @@
 import { changeAcl, editAcl, pathOf } from "./acl-editor.js";
 import { getJson } from "./api.js";
 import { button, make, perform } from "./dom.js";
+import { grantsOf } from "./grants.js";
 import { badge, code, filtered, hiddenBy, link, message, panel, quiet, table, tags } from "./page.js";
 import { hasAcls, loadPermissions, may } from "./permissions.js";
 import { ownToken } from "./sign-in.js";
@@ -13,14 +14,6 @@ const BUILT_IN = /^00000000-0000-0000-0000-00000000000\d$|^builtin\//; // also t
 const idOf = (item) => item.AccessorID ?? item.ID ?? item.TemplateName;
 const nameOf = (item) => item.Name || item.TemplateName || item.Person?.Name || item.Description || idOf(item);
 const isOwn = (item) => idOf(item) === ownToken()?.AccessorID;
-
-const grantsOf = (item) => [
-  ...(item.Policies ?? []).map(({ Name }) => Name),
-  ...(item.Roles ?? []).map(({ Name }) => `role: ${Name}`),
-  ...(item.ServiceIdentities ?? []).map(({ ServiceName }) => `service: ${ServiceName}`),
-  ...(item.NodeIdentities ?? []).map(({ NodeName }) => `node: ${NodeName}`),
-  ...(item.TemplatedPolicies ?? []).map(({ TemplateName, TemplateVariables }) => `${TemplateName} ${TemplateVariables?.name ?? ""}`.trim()),
-];
 
 const NAMED = [["Name", nameOf, "name"], ["Description", ({ Description }) => Description]];
 const GRANTS = ["Grants", (item) => (grantsOf(item).length ? tags(grantsOf(item)) : quiet("none"))];
@@ -56,9 +49,10 @@ const remove = ({ kind, consequence }, item) => perform(
 
 function buttonsOf(list, item) {
   const isBuiltIn = BUILT_IN.test(idOf(item));
-  const verb = may.writeAcls ? "Edit" : "View";
+  const isEditable = may.writeAcls && (!isBuiltIn || list.kind === "token");
+  const verb = isEditable ? "Edit" : "View";
   return [
-    button(verb, () => editAcl(list.kind, idOf(item)), "", `${verb} ${nameOf(item)}`),
+    button(verb, () => editAcl(list.kind, idOf(item), isEditable), "", `${verb} ${nameOf(item)}`),
     may.writeAcls && !isBuiltIn ? button("Delete", () => remove(list, item), "danger", `Delete ${nameOf(item)}`) : "",
   ];
 }

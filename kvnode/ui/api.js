@@ -153,6 +153,9 @@ export async function getJson(path, query, token) {
 
 // --- keys -------------------------------------------------------------------------------------------
 
+// Returns the node's limits `ValueBytes`, `CopyKeys` and `CopyBytes`, or none if they cannot be read.
+export const readKeyLimits = () => getJson("api/limits?stale").catch(() => ({}));
+
 // Extracts flags from the JSON text as strings, because a JavaScript number cannot hold 64 bits.
 export const exactFlags = (json) => [...json.matchAll(/"Flags":(\d+)/g)].map((match) => match[1]);
 

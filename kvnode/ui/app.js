@@ -8,7 +8,7 @@ import { nodesView, servicesView } from "./catalog.js";
 import { changesView, loadRecent } from "./changes.js";
 import { clusterView } from "./cluster.js";
 import { startDiff } from "./diff.js";
-import { $, onChanged } from "./dom.js";
+import { $, onChanged, preventRepeats } from "./dom.js";
 import { closeKey, forgetKey, handOver, mayLeave, newKey, openKey, openedKey, renewKey, startEditor } from "./editor.js";
 import { startFolder } from "./folder.js";
 import { keepCurrent, renew } from "./freshness.js";
@@ -112,6 +112,11 @@ function closeViewDialogs() {
   for (const id of ["diff-box", "review-box", "folder-box"]) $(id).close();
 }
 
+// Closes a dialog as Escape does, which lets it protect unsaved edits.
+function cancel(dialog) {
+  if (dialog.dispatchEvent(new Event("cancel", { cancelable: true }))) dialog.close();
+}
+
 async function route() {
   if (location.hash === place || isSigningIn()) return;
   if (!mayLeave()) {
@@ -199,12 +204,13 @@ function reloadView() {
 $("refresh").addEventListener("click", renew);
 $("create").addEventListener("click", create);
 $("skip").addEventListener("click", focusMain);
-for (const close of document.querySelectorAll("[data-close]")) close.addEventListener("click", () => close.closest("dialog").close());
+for (const close of document.querySelectorAll("[data-close]")) close.addEventListener("click", () => cancel(close.closest("dialog")));
 window.addEventListener("hashchange", route);
 window.addEventListener("keydown", onKey);
 
 $("first-command").textContent = `curl -X PUT -d hello ${new URL("../kv/greeting", location)}`;
 onChanged(renew);
+preventRepeats();
 startSignIn(reloadView, mayLeave, handOver);
 startStale(renew, () => { loadKeysView(); loadPage(); });
 startPage();

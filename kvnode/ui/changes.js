@@ -188,7 +188,7 @@ export async function changesView(prefix, parameters) {
     filter: "Filter, or press Enter for a key prefix",
     /** @param {string} typed */
     onEnter(typed) {
-      location.hash = changesHash(typed.startsWith(prefix) ? typed : prefix + typed, filters);
+      location.hash = changesHash(typed, filters);
     },
     note: log.IsFiltered ? FILTERED : "",
     isCostly: true, // also, rows must not move under the pointer

@@ -45,7 +45,7 @@ export class DeletedKeys {
       const log = await readWithAuthors(this.#prefix, query, this.#signal);
       const deletes = log.Writes.filter(({ Deleted }) => Deleted);
       for (const write of deletes.filter(({ Folded }) => !Folded)) await this.#readKeys(write);
-      this.#series = deletes.filter(({ Folded }) => Folded);
+      this.#series = deletes.filter(({ By, Folded }) => Folded && !By.includes("move"));
       const notes = [
         !this.#keys.size && !this.#series.length && "No deleted keys here.",
         this.#series.length && "The keys of repetitive deletes are not listed.",
@@ -68,10 +68,10 @@ export class DeletedKeys {
     if (Keys === Names.length && Names.every((name) => this.#seen.has(name))) return;
     try {
       for await (const { Changes } of pagesOfChanges(this.#prefix, Index, this.#signal)) {
-        for (const { Key, New, Current } of Changes) {
+        for (const { Key, By, New, Current } of Changes) {
           if (New || this.#seen.has(Key)) continue;
           this.#seen.add(Key);
-          if (!Current) this.#keys.set(Key, write);
+          if (!Current && By !== "move") this.#keys.set(Key, write);
         }
       }
     } catch (error) {

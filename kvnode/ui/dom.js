@@ -33,6 +33,15 @@ export const make = (tag, properties = {}, ...children) => {
 export const button = (text, act, className = "", label = text) => make(
   "button", { type: "button", textContent: text, className, ariaLabel: label, onclick: act });
 
+// Ignores the second click of a double click, and a held Enter key. By then, the button may stand for another action.
+export function preventRepeats() {
+  const ignore = (event) => { event.preventDefault(); event.stopPropagation(); };
+  window.addEventListener("click", (event) => { if (event.detail > 1 && event.target.closest("button, .button")) ignore(event); }, true);
+  window.addEventListener("keydown", (event) => {
+    if (event.repeat && event.key === "Enter" && event.target.closest("button, .button, input")) ignore(event);
+  }, true);
+}
+
 const placeIn = (element) => element.href ?? element.getAttribute("aria-label");
 
 const isAlike = (a, b) => a.nodeName === b.nodeName && a.nodeValue === b.nodeValue

@@ -4,10 +4,10 @@
 import { allowed, isGrantedTo, may } from "./permissions.js";
 import { Watcher } from "./watch.js";
 import { describeBreakage } from "./code-editor.js";
-import { apiRequest, deleteKey, keyHashOf, keyPath, readKey, secret, withStale, writeKey } from "./api.js";
+import { apiRequest, deleteKey, keyHashOf, keyPath, readKey, withStale, writeKey } from "./api.js";
 import { clearHistory, loadHistory, purgeHistory, readHistory } from "./history.js";
 import { $, counted, make, perform, saveFile, toast } from "./dom.js";
-import { asBytes, asDuration } from "./encoding.js";
+import { asBytes, asDuration, checkFlags } from "./encoding.js";
 import { formatDuration, timeOf } from "./timestamps.js";
 import { forgetUndo, offerUndo } from "./undo.js";
 import { drawValue, isSameValue, NO_TEXT, putValue, replaceValue, startValue, typedValue } from "./value.js";
@@ -65,6 +65,13 @@ function drawButtons() {
   $("save").disabled = saving || !isWritable || (key !== "" && base.index !== 0 && !dirty);
 }
 
+// The flags that "Keep my version" keeps: those of the other client, unless the user has edited them.
+const keptFlags = () => (theirs && typedValue().flags === base.flags ? theirs.flags : typedValue().flags);
+
+function describeFlags() {
+  return theirs.flags === base.flags ? "" : `It changed the flags from ${base.flags} to ${theirs.flags}; keeping your version sets them to ${keptFlags()}. `;
+}
+
 function drawNotice(text = "") {
   const offered = theirs !== undefined;
   $("news").hidden = !offered && !text;
@@ -73,7 +80,7 @@ function drawNotice(text = "") {
   $("theirs").textContent = theirs?.text ?? "";
   $("take").textContent = theirs === null ? "Discard my version" : "Load the new value";
   if (offered) {
-    text = theirs ? "Another client changed this key. Your edits are not saved yet."
+    text = theirs ? `Another client changed this key. ${describeFlags()}Your edits are not saved yet.`
       : `This key was deleted${base.ttl ? " or has expired" : ""}. Its value is still in the editor.`;
   }
   $("news-text").textContent = text;
@@ -250,7 +257,7 @@ export function newKey(prefix) {
 // Writes `sent` if the key still has the index of the entry `began`. Returns the new entry, or null on a
 // conflict.
 async function write(name, began, sent) {
-  let now = { ...BLANK, ttl: asDuration($("ttl").value) };
+  let now = { ...BLANK, ttl: key === "" ? asDuration($("ttl").value, "TTL") : "" };
   if (key !== "") {
     now = (await readKey(name)).entry ?? { ...BLANK, ttl: began.ttl }; // reread the TTL: renewals do not change the index
     if (now.index !== began.index) return null;
@@ -273,6 +280,7 @@ async function save() {
   let written = null;
   let problem = "";
   try {
+    checkFlags(sent.flags);
     const breakage = began.index ? await describeBreakage(name, began, sent) : "";
     if (breakage && !confirm(`${breakage}\n\nSave ${name} anyway?`)) throw new Error("Not saved.");
     written = await write(name, began, sent);
@@ -347,21 +355,21 @@ function takeTheirs() {
 }
 
 function keepMine() {
+  $("flags").value = keptFlags();
   base = { ...(theirs ?? { ...BLANK, ttl: base.ttl }), isReplaced: true }; // enables Save even if the text is unchanged
   theirs = undefined;
   draw();
   $("value").focus();
 }
 
-// A link cannot send the token header, so with a token the value is fetched by script and saved from memory.
+// A link cannot send the token header, and a browser would rename the file after the response's type, text/plain.
 async function download(event) {
-  if (!secret()) return;
   event.preventDefault();
   const name = key;
   try {
     const response = await apiRequest("GET", $("download").href);
     if (!response.ok) throw new Error(`The key ${name} no longer exists.`);
-    saveFile(await response.blob(), name.split("/").pop());
+    saveFile(new Blob([await response.blob()], { type: "application/octet-stream" }), name.split("/").pop());
   } catch (error) {
     toast(error.message, true);
   }
@@ -372,6 +380,7 @@ export function startEditor(whenPlaced) {
   startValue({ openedKey, isDirty, isWritable: () => isWritable, drawButtons });
   $("form").addEventListener("submit", (event) => { event.preventDefault(); save(); });
   $("form").addEventListener("input", drawValue);
+  $("flags").addEventListener("input", () => theirs && drawNotice());
   $("delete").addEventListener("click", remove);
   $("purge").addEventListener("click", purge);
   $("download").addEventListener("click", download);

@@ -45,8 +45,20 @@ function hexDump(bytes) {
   return lines.join("\n");
 }
 
-// Converts a typed duration, such as "1h 30m" or "7D", to Go's format. The node rejects anything else.
-export const asDuration = (text) => text.toLowerCase().replace(/\s+/g, "").replace(/^(\d+)d(?=\d|$)/, (_, days) => `${days * 24}h`);
+// Converts a typed duration, such as "1h 30m" or "7D", to Go's format. Throws an error that names the `field` for anything else.
+export function asDuration(text, field) {
+  const duration = text.toLowerCase().replace(/\s+/g, "").replace(/^(\d+)d(?=\d|$)/, (_, days) => `${days * 24}h`);
+  if (!/^(0|((\d+(\.\d*)?|\.\d+)([mnuµ]?s|m|h))*)$/.test(duration)) {
+    throw new Error(`The ${field} “${text.trim()}” is not a duration. Enter a number with a unit, such as 90s, 15m, 8h or 7d.`);
+  }
+  return duration;
+}
+
+const FLAGS_MAX = 2n ** 64n - 1n;
+
+export function checkFlags(text) {
+  if (!/^\d+$/.test(text) || BigInt(text) > FLAGS_MAX) throw new Error(`The flags must be a number from 0 to ${FLAGS_MAX}.`);
+}
 
 // Pretty-prints JSON. Only whitespace changes: strings and numbers keep their exact spelling. Throws the
 // browser's SyntaxError if the text is not valid JSON.

@@ -1,8 +1,8 @@
 // Exports, copies, moves and deletes all keys under a prefix. Copy, move and delete first show the number of
 // keys.
 
-import { apiRequest, getJson, keyPath, readPage } from "./api.js";
-import { $, counted, saveFile, toast } from "./dom.js";
+import { apiRequest, getJson, keyPath, readKeyLimits, readPage } from "./api.js";
+import { $, counted, saveFile, sizeOf, toast } from "./dom.js";
 import { asBytes, encodeBase64 } from "./encoding.js";
 import { offerUndo, stepFromCopy } from "./undo.js";
 import { keepsDelete } from "./writes.js";
@@ -35,16 +35,18 @@ const exportRow = (entry) => `\t{
 
 async function exportFolder(prefix) {
   const parts = []; // blobs, which the browser can spill to disk
-  let read = 0;
+  let [read, expiring] = [0, 0];
   try {
     for await (const found of pagesOf(prefix)) {
       if (found.length) parts.push(new Blob([read ? ",\n" : "[\n", found.map(exportRow).join(",\n")]));
       read += found.length;
+      expiring += found.filter(({ ttl }) => ttl).length;
       toast(`Exporting: ${counted(read, "key")}`);
     }
     parts.push(read ? "\n]\n" : "[]\n");
     saveFile(new Blob(parts, { type: "application/json" }), `${prefix.split("/").at(-2) ?? "all"}.json`);
-    toast(`Exported ${counted(read, "key")}.`);
+    const warning = expiring ? ` An export has no TTLs, so importing it makes ${counted(expiring, "key")} permanent.` : "";
+    toast(`Exported ${counted(read, "key")}.${warning}`, expiring > 0);
   } catch (error) {
     toast(error.message, true);
   }
@@ -58,10 +60,17 @@ function undoNote({ kept, count }) {
   return `${reason}. ${result}${count <= UNDO_KEYS_MAX ? " after you close this page" : ""}. Export the folder first to keep a copy.`;
 }
 
+function limitNote({ CopyKeys, CopyBytes }) {
+  return CopyKeys ? ` The limit is ${counted(CopyKeys, "key")} (copy_keys_max) and ${sizeOf(CopyBytes)} (copy_bytes_max).` : "";
+}
+
 async function open(action, prefix) {
+  let limits;
   const mine = task = { action, prefix, count: 0 };
   try {
-    [mine.count, mine.kept] = await Promise.all([countKeys(prefix), action === "delete" && keepsDelete(prefix).catch(() => "maybe")]);
+    [mine.count, mine.kept, limits] = await Promise.all([
+      countKeys(prefix), action === "delete" && keepsDelete(prefix).catch(() => "maybe"), action === "delete" ? {} : readKeyLimits(),
+    ]);
   } catch (error) {
     toast(error.message, true);
     return;
@@ -70,18 +79,19 @@ async function open(action, prefix) {
   const keys = counted(mine.count, "key");
   $("folder-title").textContent = `${WORDS[action]} ${prefix}`;
   $("folder-text").textContent = action === "delete" ? `${keys} under ${prefix} will be deleted.`
-    : action === "copy" ? `Copies ${keys} under ${prefix} atomically, without their locks.`
-      : `Moves ${keys} under ${prefix} atomically. Locked keys cannot be moved.`;
+    : action === "copy" ? `Copies ${keys} under ${prefix} atomically, without their locks.${limitNote(limits)}`
+      : `Moves ${keys} under ${prefix} atomically. Locked keys cannot be moved.${limitNote(limits)}`;
   $("folder-undo").textContent = action === "delete" && mine.count ? undoNote(mine) : "";
   $("folder-undo").className = `callout ${mine.kept === "yes" ? "" : "critical"}`;
   $("target-field").hidden = $("overwrite-field").hidden = action === "delete";
   $("target").disabled = action === "delete";
   $("target").value = prefix;
   $("overwrite").checked = false;
-  $("folder-problem").textContent = "";
+  const isTooLarge = mine.count > limits.CopyKeys;
+  $("folder-problem").textContent = isTooLarge ? `The folder has too many keys. ${WORDS[action]} its subfolders one by one.` : "";
   $("folder-do").textContent = `${WORDS[action]} ${keys}`;
   $("folder-do").className = action === "delete" ? "danger" : "primary";
-  $("folder-do").disabled = mine.count === 0;
+  $("folder-do").disabled = mine.count === 0 || isTooLarge;
   $("folder-box").showModal();
   if (action !== "delete") $("target").focus();
 }

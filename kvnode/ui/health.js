@@ -42,9 +42,10 @@ function catalogProblems(services, nodes) {
 export async function loadHealth() {
   const failures = new Map(); // by message, so that each is shown once
   const read = (request) => request.catch((error) => { failures.set(error.message, error); return null; });
-  const [cluster, services, nodes] = await Promise.all([
+  const [cluster, services, nodes, quotas] = await Promise.all([
     may.readCluster ? read(readCluster()) : null, read(getJson("api/services?stale").then(failingFirst)),
     read(getJson("api/nodes?stale").then((all) => all.filter(isMachine))),
+    may.readCluster ? getJson("api/full-quotas?stale").catch(() => []) : [], // a node of 0.9.0 lacks the route
   ]);
   const leader = cluster ? cluster.leader : await read(getJson("../v1/status/leader")); // needs no permission
   if (leader) leaderSeen();
@@ -54,6 +55,7 @@ export async function loadHealth() {
     ...[...failures.values()]
       .filter((error) => leader || leader === null || !lacksLeader(error))
       .map(({ message }) => ({ level: "critical", summary: "health unknown", text: `Health is unknown. ${message}`, href: "#cluster" })),
+    ...quotas.map((text) => ({ level: "warning", summary: `${counted(quotas.length, "quota")} at the limit`, text: `Quota: ${text}.`, href: "#usage" })),
     ...catalogProblems(services ?? [], nodes ?? []),
   ].sort((a, b) => (b.level === "critical") - (a.level === "critical"));
   const isComplete = may.readCluster && !catalogNote();

@@ -1,6 +1,6 @@
 // The history of a key: who changed it and when. Revisions can be compared, loaded into the editor, or erased.
 
-import { apiRequest, exactFlags, getJson, keyPath, routePath } from "./api.js";
+import { apiRequest, exactFlags, getJson, hashOf, keyPath, routePath } from "./api.js";
 import { showDiff } from "./diff.js";
 import { $, button, counted, make, redraw } from "./dom.js";
 import { asContent, decodeBase64 } from "./encoding.js";
@@ -9,6 +9,9 @@ import { hasAcls, may } from "./permissions.js";
 import { ownToken } from "./sign-in.js";
 import { dateOf, timeOf } from "./timestamps.js";
 import { describeReach, readReach } from "./writes.js";
+
+const PAGE_REVISIONS = 50;
+const REVISIONS_MAX = 1000; // the most that the node returns
 
 // Returns a key's revisions, newest first. `content` is null for a delete and for an erased value.
 export async function readHistory(key, limit) {
@@ -70,9 +73,9 @@ function revisionRow(key, revisions, at, use) {
   take.disabled = !content;
   take.title = "Load this value into the editor without saving it";
   let shown = isPurged ? "(erased)" : "(deleted)";
-  if (content) shown = content.bytes ? `${counted(content.bytes.length, "byte")}, binary` : content.text.slice(0, 200);
+  if (content) shown = content.bytes ? `${counted(content.bytes.length, "byte")}, binary` : content.text.slice(0, 200) + (content.text.length > 200 ? "…" : "");
   return make("li", {}, make("b", {}, index), time ? dateOf(time) : timeOf(index),
-    make("span", { title: author ?? "" }, actionOf(revisions[at])), make("code", {}, shown), compare, take);
+    make("span", { title: author ?? "" }, actionOf(revisions[at])), compare, take, make("code", {}, shown));
 }
 
 let latest = null; // identifies the latest request; responses to earlier ones are ignored
@@ -84,15 +87,18 @@ export function clearHistory() {
 }
 
 // Shows a key's history. `use` is called with the content of the revision that the user selects.
-export async function loadHistory(key, use) {
+export async function loadHistory(key, use, limit = latest?.key === key ? latest.limit : PAGE_REVISIONS) {
   if (latest?.key !== key) clearHistory(); // the list still shows another key
-  const mine = latest = { key };
+  const mine = latest = { key, limit };
   try {
-    const [{ revisions, more }, reach] = await Promise.all([readHistory(key, 50), readReach(key).then(describeReach, () => "")]);
+    const [{ revisions, more }, reach] = await Promise.all([readHistory(key, limit), readReach(key).then(describeReach, () => "")]);
     await Promise.all(revisions.filter(({ author }) => author).map(async (revision) => { revision.authorName = await describeAuthor(revision.author, revision.person); }));
     if (latest !== mine) return;
     redraw($("revisions"), ...revisions.map((_, at) => revisionRow(key, revisions, at, use)));
-    $("past-note").textContent = more ? "Older revisions are not shown." : reach;
+    const older = revisions.length === limit && limit < REVISIONS_MAX
+      ? button("Show older", () => loadHistory(key, use, Math.min(2 * limit, REVISIONS_MAX)))
+      : make("a", { href: `#changes/${hashOf(key).slice(2)}?fold=false` }, "Older revisions are under Changes.");
+    redraw($("past-note"), more ? older : reach);
   } catch (error) {
     if (latest !== mine) return;
     clearHistory();

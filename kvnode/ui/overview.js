@@ -34,7 +34,7 @@ function catalogTiles({ cluster, services, nodes }) {
   };
   return [
     figure("Services", "#services", services, Boolean(catalogNote()), () => {
-      const counts = services.map(({ Instances }) => Instances);
+      const counts = [...new Map(services.map(({ Name, Instances }) => [Name.toLowerCase(), Instances])).values()]; // such names share their instances
       const down = counts.filter(isDown).length;
       const degraded = counts.filter(({ critical, warning }) => critical || warning).length - down;
       const text = [down && `${down} down`, degraded && `${degraded} degraded`].filter(Boolean).join(", ");

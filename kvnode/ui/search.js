@@ -12,6 +12,7 @@ const FOUND_MAX = 5000; // a search stops after this many matches
 const CONTEXT_CHARACTERS = 12; // before a match, so that it stays visible in a narrow column
 
 let running = null; // aborts the current search
+let isComplete = true; // whether the list holds the final results for the typed text
 let deleted = null; // the `DeletedKeys`, while they are listed
 
 // Ends the current search, and returns the signal of a new one. Check it after every await.
@@ -63,6 +64,7 @@ async function searchValues(level, wanted, hits, signal) {
 }
 
 async function search() {
+  isComplete = deleted !== null;
   if (deleted) {
     deleted.draw();
     return;
@@ -72,6 +74,7 @@ async function search() {
   try {
     if (find && wanted) await find(listedPrefix(), wanted, hits, signal);
     else listFound(null);
+    if (!signal.aborted && wanted === $("filter").value) isComplete = true;
   } catch (error) {
     if (!signal.aborted) listFound({ names: hits, note: `Search failed: ${error.message}` });
   }
@@ -101,14 +104,21 @@ function toggleDeleted() {
 
 let timer;
 function onType() {
+  isComplete = false;
   clearTimeout(timer);
   if ($("deep").checked || $("in-values").checked) timer = setTimeout(search, 200);
   else search();
 }
 
 // Enter opens the exact match or the only match. Otherwise, input that contains a slash is a relative path.
-function openMatch() {
-  const [typed, prefix, matches] = [$("filter").value, listedPrefix(), listedNames()];
+async function openMatch() {
+  const [typed, prefix] = [$("filter").value, listedPrefix()];
+  if (!isComplete) {
+    clearTimeout(timer);
+    await search();
+    if (!isComplete || typed !== $("filter").value || prefix !== listedPrefix()) return;
+  }
+  const matches = listedNames();
   const exact = matches.find((name) => name === prefix + typed);
   if (exact || matches.length === 1) location.hash = linkOf(exact ?? matches[0]);
   else if (typed.includes("/") && !$("in-values").checked) location.hash = hashOf(prefix + typed);

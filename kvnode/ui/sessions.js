@@ -1,6 +1,6 @@
 // The locks view, which lists sessions with their locks, releases locks and destroys sessions.
 
-import { apiRequest, getJson, keyPath, keyHashOf } from "./api.js";
+import { apiRequest, getJson, hashOf, keyPath, keyHashOf } from "./api.js";
 import { nodeHash } from "./catalog.js";
 import { button, counted, make, perform } from "./dom.js";
 import { code, filtered, hiddenBy, link, quiet, table } from "./page.js";
@@ -43,8 +43,22 @@ async function readCreators() {
   return new Map(creators.map(({ ID, Description, Accessor, Address, Via }) => [ID, { Description, Accessor, origin: Via && `${Address} via ${Via}` }]));
 }
 
+// A semaphore's contender locks a key of its own while it waits.
+function waitRow({ ID }, key) {
+  const prefix = key.slice(0, -ID.length);
+  return make("li", {}, make("span", {}, "Waits for a slot of ", link(hashOf(prefix), prefix)));
+}
+
+const DELAY_COLUMNS = [
+  ["Key", ({ Key }) => link(keyHashOf(Key), Key), "name"],
+  ["State", ({ Seconds }) => `Cannot be locked until ${formatDuration(`${Seconds}s`)} after its session ended`],
+];
+
 export async function locksView() {
-  const [sessions, locks, creators] = await Promise.all([getJson("../v1/session/list"), getJson("../v1/session/locks?waiters&held"), readCreators()]);
+  const [sessions, locks, creators, delays] = await Promise.all([
+    getJson("../v1/session/list"), getJson("../v1/session/locks?waiters&held"), readCreators(),
+    getJson("api/lock-delays").catch(() => []), // a node of 0.9.0 lacks the route
+  ]);
   const [toDestroy, toRelease] = [({ Node }) => `session:write:one:${Node}`, (key) => `key:write:one:${key}`];
   const wanted = [...new Set(["key:read:all:", ...sessions.map(toDestroy), ...locks.map(({ Key }) => toRelease(Key))])];
   const results = await allowed(...wanted);
@@ -56,7 +70,7 @@ export async function locksView() {
   sessions.sort((a, b) => (ages.get(b.ID) ?? -1) - (ages.get(a.ID) ?? -1) || a.Name.localeCompare(b.Name));
 
   const mayHoldMore = isTruncated || !seesAllKeys;
-  const lockRow = (session, { Key, HeldSeconds, Waiters }) => make("li", {},
+  const lockRow = (session, { Key, HeldSeconds, Waiters, IsWaiting }) => IsWaiting ? waitRow(session, Key) : make("li", {},
     make("span", {}, link(keyHashOf(Key), Key), quiet([
       HeldSeconds === undefined ? "age unknown" : `held for ${atLeast(HeldSeconds)}`,
       Waiters === undefined ? "waiters unknown" : `${Waiters} waiting`,
@@ -85,6 +99,7 @@ export async function locksView() {
       isTruncated ? "The list of locks is truncated." : "",
     ].join(" ").trim(),
     body: () => [table(columns, filtered(sessions, textOf),
-      may.readAllSessions ? "No sessions. A client creates one to hold locks, which are released when it expires." : "No sessions are visible.")],
+      may.readAllSessions ? "No sessions. A client creates one to hold locks, which are released when it expires." : "No sessions are visible."),
+    ...delays.length ? [make("h2", {}, "In their lock-delay"), table(DELAY_COLUMNS, filtered(delays, ({ Key }) => [Key]))] : []],
   };
 }

@@ -3,7 +3,9 @@
 import { getJson, hashOf, secret, setLocalReads, setSecret } from "./api.js";
 import { $, button, make, redraw } from "./dom.js";
 import { forgetAll, keepCurrent, renew } from "./freshness.js";
+import { grantsOf } from "./grants.js";
 import { finishLogin, listProviders, revokeLogin, startLogin } from "./oidc.js";
+import { tags } from "./page.js";
 import { hasAcls, loadPermissions, may } from "./permissions.js";
 import { lacksLeader } from "./reasons.js";
 
@@ -133,7 +135,10 @@ async function verify(value) {
     await getJson("../v1/acl/token/self?stale", undefined, value);
   } catch (error) {
     if (!isUnconfirmed(error)) throw error;
-    await getJson("api/cluster", undefined, value).catch((denial) => { if (isUnknownToken(denial)) throw denial; });
+    await getJson("api/cluster", undefined, value).catch((denial) => {
+      if (denial.status !== 403 && !lacksLeader(denial)) throw denial;
+      throw new Error("This token cannot be verified without a leader. Until there is one, only a token with operator:read can sign in.");
+    });
   }
 }
 
@@ -145,11 +150,9 @@ async function signIn(event) {
     if (!/^[ -~]+$/.test(value)) throw new Error("A secret ID contains only ASCII characters. Check what you pasted.");
     await verify(value);
   } catch (error) {
-    if (!isUnconfirmed(error)) {
-      $("token-problem").textContent = isUnknownToken(error)
-        ? "This token does not exist or has expired. Enter its secret ID, not its accessor ID." : error.message;
-      return;
-    }
+    $("token-problem").textContent = isUnknownToken(error)
+      ? "This token does not exist or has expired. Enter its secret ID, not its accessor ID." : error.message;
+    return;
   }
   await use(value);
 }
@@ -161,19 +164,17 @@ async function policyRow({ ID, Name }) {
   return make("details", {}, make("summary", {}, Name), make("pre", {}, rules || "(no rules)"));
 }
 
-const templateLabel = ({ TemplateName, TemplateVariables }) => TemplateName + (TemplateVariables ? ` (${TemplateVariables.name})` : "");
-
 async function describe() {
-  const { AccessorID, Description, ExpirationTime, Person, Policies = [], Roles = [], TemplatedPolicies = [] } = token ?? {};
+  const { AccessorID, Description, ExpirationTime, Person, Policies = [] } = token ?? {};
+  const others = grantsOf({ ...token, Policies: [] });
   $("token-title").textContent = Person?.Name || Description || "ACL token";
   $("rights").replaceChildren(...!token ? [] : [
     make("p", { className: "quiet" }, "Accessor ID ", make("code", {}, AccessorID)),
     ...Person ? [make("p", { className: "quiet" }, "Account ", make("code", {}, Person.Subject), ` at ${Person.Issuer}`)] : [],
     make("p", {}, ExpirationTime ? `Expires ${new Date(ExpirationTime).toLocaleString()}` : ""),
-    make("p", {}, Policies.length ? "Policies:" : TemplatedPolicies.length ? "" : "No policies are attached directly to this token."),
+    make("p", {}, Policies.length ? "Policies:" : others.length ? "" : "Nothing is attached to this token."),
     ...await Promise.all(Policies.map(policyRow)),
-    make("p", {}, TemplatedPolicies.length ? `Templated policies: ${TemplatedPolicies.map(templateLabel).join(", ")}` : ""),
-    make("p", {}, Roles.length ? `Roles: ${Roles.map(({ Name }) => Name).join(", ")}` : ""),
+    ...others.length ? [make("p", {}, "Roles, identities and templates:"), tags(others)] : [],
   ]);
   $("token-box").showModal();
 }

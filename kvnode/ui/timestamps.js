@@ -24,10 +24,15 @@ export function atLeast(seconds) {
 
 const UNIT_MS = { h: 3_600_000, m: 60_000, s: 1000, ms: 1, us: 1e-3, µs: 1e-3, ns: 1e-6 };
 
+// Returns the milliseconds of a duration in Go's format.
+export function millisecondsOf(text) {
+  const parts = [...text.matchAll(/([\d.]+)([mnuµ]?s|m|h)/g)];
+  return Math.round(parts.reduce((sum, [, number, unit]) => sum + number * UNIT_MS[unit], 0));
+}
+
 // Shortens a duration in Go's format: 15000ms becomes 15s, and 1h30m0s becomes 1h30m.
 export function formatDuration(text) {
-  const parts = [...text.matchAll(/([\d.]+)([mnuµ]?s|m|h)/g)];
-  const ms = Math.round(parts.reduce((sum, [, number, unit]) => sum + number * UNIT_MS[unit], 0));
+  const ms = millisecondsOf(text);
   if (ms < 1000) return text;
   const amounts = { h: Math.floor(ms / UNIT_MS.h), m: Math.floor(ms / UNIT_MS.m) % 60, s: ms % UNIT_MS.m / 1000 };
   return Object.entries(amounts).map(([unit, amount]) => (amount ? amount + unit : "")).join("");

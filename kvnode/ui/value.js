@@ -1,7 +1,8 @@
 // The value and flags being edited, and the actions on them: copy, format and upload.
 
+import { readKeyLimits } from "./api.js";
 import { drawCode, languageOf } from "./code-editor.js";
-import { $, copyText, toast } from "./dom.js";
+import { $, copyText, sizeOf, toast } from "./dom.js";
 import { asContent, formatJson, sameBytes } from "./encoding.js";
 
 export const NO_TEXT = { text: "", lineEnd: "\n", bytes: null };
@@ -63,6 +64,8 @@ async function upload() {
   if (!file) return;
   const name = editor.openedKey();
   try {
+    const { ValueBytes } = await readKeyLimits();
+    if (file.size > ValueBytes) throw new Error(`${file.name} is ${sizeOf(file.size)}; the limit for a value is ${sizeOf(ValueBytes)} (value_bytes_max).`);
     const content = asContent(new Uint8Array(await file.arrayBuffer()));
     if (editor.openedKey() === name) replaceValue(content); // unless another key has been opened since
   } catch (error) {

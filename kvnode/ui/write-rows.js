@@ -60,7 +60,9 @@ export function effectsOf(write) {
     // A series has no colour, so that the writes of people stand out.
     const className = write.Folded ? "tag" : `kind ${level}`;
     const times = write.Folded ? ` × ${write.Folded.Writes.toLocaleString()}` : "";
-    return make("span", { className }, count + field.toLowerCase() + times);
+    const isMove = field === "Deleted" && write.By.includes("move");
+    const verb = isMove ? "moved away" : field.toLowerCase();
+    return make("span", { className }, count + verb + times);
   });
   return make("span", { className: "tags" }, ...tags);
 }

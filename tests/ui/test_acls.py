@@ -227,6 +227,53 @@ async def test_template_is_created_edited_and_deleted(site: Site) -> None:
     assert "team" not in await call(site, "GET", "acl/templated-policies")
 
 
+async def test_templates_and_node_identities_are_attached_and_shown(site: Site) -> None:
+    tab = site.tab
+    await sign_in(site, MANAGEMENT, "#acls")
+    await tab.click("[aria-label='New token']")
+    await tab.type("[name='template:builtin/service']", "web, api")
+    await tab.click("[name='template:builtin/dns']")
+    await tab.type("[name=NodeIdentities]", "host:dc1")
+    await tab.enter()
+    await tab.until("document.activeElement.matches('[name=Description]:invalid')")
+    await tab.type("[name=Description]", "templated")
+    for expiry, problem in (("soon", "“soon” is not a duration"), ("5s", "between one minute")):
+        await tab.type("[name=ExpirationTTL]", expiry)
+        await tab.enter()
+        await tab.wait_for_text(problem)
+    await tab.type("[name=ExpirationTTL]", "1h")
+    await tab.enter()
+    await tab.wait_for_text("Token created")
+    secret = await tab.run("document.getElementById('secret').value")
+    await tab.press("Escape", 27)
+    await tab.click("[aria-label='Edit templated']")
+    await tab.type("[name=Description]", "still templated")
+    await tab.enter()
+    await tab.wait_for_text("Saved the token.")
+
+    await tab.run(f"sessionStorage.setItem('kvnode-token', '{secret}')")
+    await tab.open(f"{site.url}/ui/?reloaded#acls")
+    await tab.wait_for_text("lacks acl:read")
+    await tab.click("#access")
+    await tab.wait_for_text("node: host")
+    grants = {"node: host", "builtin/dns", "builtin/service web", "builtin/service api"}
+    assert set(await tab.texts("#rights .tag")) == grants
+
+
+async def test_built_in_policy_is_read_only_and_cancel_protects_typed_rules(site: Site) -> None:
+    tab = site.tab
+    await sign_in(site, MANAGEMENT, "#acls/policies")
+    await tab.click("[aria-label='View global-management']")
+    await tab.wait_for_text("View policy")
+    assert await tab.texts("#acl-box button") == ["Cancel"]
+    await tab.click("#acl-box [data-close]")
+    await tab.click("[aria-label='New policy']")
+    await tab.type("[name=Rules]", 'operator = "read"')
+    await tab.click("#acl-box [data-close]")
+    assert await tab.next_dialog() == "Discard unsaved changes to this policy?"
+    assert await tab.run("document.getElementById('acl-box').open")
+
+
 async def test_editing_preserves_other_fields_and_detects_concurrent_changes(site: Site) -> None:
     tab = site.tab
     before = await call(site, "PUT", "acl/token", {

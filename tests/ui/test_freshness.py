@@ -30,6 +30,7 @@ async def until_gone(tab: Tab, text: str) -> None:
     await tab.until(f"!document.body.innerText.includes('{text}')")
 
 
+@pytest.mark.timeout(300)  # a request must time out, and the ACLs become unconfirmed
 async def test_page_follows_a_hung_node_a_returning_member_and_a_long_outage(
     browser: Browser, tmp_path: Path
 ) -> None:
@@ -39,7 +40,9 @@ async def test_page_follows_a_hung_node_a_returning_member_and_a_long_outage(
         cluster.session.headers["X-Consul-Token"] = MANAGEMENT
         await cluster.ready()
         serving, second, third = cluster.nodes
-        await sign_in(Site(tab, cluster, ""), MANAGEMENT, "#overview")
+        site = Site(tab, cluster, "operator/")
+        operator = await token_for(site, 'operator = "read"')
+        await sign_in(site, MANAGEMENT, "#overview")
         await tab.wait_for_text("3 of 3 passing")
         await tab.until(f"!{_IS_LAST_KNOWN}")
 
@@ -75,7 +78,10 @@ async def test_page_follows_a_hung_node_a_returning_member_and_a_long_outage(
             await other.open(f"{serving.url}/ui/#cluster")
             await other.type("#token", "any text")
             await other.enter()
-            await other.wait_for_text("This token does not exist")
+            await other.wait_for_text("This token cannot be verified without a leader.")
+            await other.type("#token", operator["SecretID"])
+            await other.enter()
+            await other.wait_for_text("1 of 3")
         assert tab.problems == []
 
 

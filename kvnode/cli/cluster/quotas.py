@@ -11,14 +11,13 @@ from urllib.parse import quote
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient
 from kvnode.errors import BadRequest, KvnodeError, Reason
-from kvnode.net.documents.usage import QuotaJson
+from kvnode.net.documents.usage import QuotaJson, describe_if_full
 
 Limits = dict[str, int]
 """The limits of one quota by their query parameters, ``keys`` and ``bytes``."""
 
 FIELDS: Final[dict[str, Literal["MaxKeys", "MaxBytes"]]] = {"keys": "MaxKeys", "bytes": "MaxBytes"}
 """The JSON field of each limit."""
-_FREE_FRACTION_MIN: Final = 0.1
 _SIZE: Final = re.compile(r"([0-9]{1,19}) ?(?:([kmgt])(i?))?b?")
 
 
@@ -43,27 +42,6 @@ async def full_quotas_if_available(kv: KvnodeClient) -> list[QuotaJson] | None:
     except (KvnodeError, ValueError):
         return None
     return [quota for quota in quotas if describe_if_full(quota)]
-
-
-def describe_if_full(quota: QuotaJson) -> str:
-    """Describe a quota that is full or nearly so. Return an empty string for any other.
-
-    A quota rejects the write that would exceed it, so its usage usually stops short of the limit. It is
-    nearly full if less than a tenth is free, or if another key of the average size would not fit.
-    """
-    amounts, is_reached = [], False
-    for unit, used in (("keys", quota["Keys"]), ("bytes", quota["Bytes"])):
-        limit = quota[FIELDS[unit]]
-        if limit is None:
-            continue
-        average = used / max(1, quota["Keys"])
-        if limit - used < max(1, average, limit * _FREE_FRACTION_MIN):
-            amounts.append(f"{used} of {limit} {unit}")
-            is_reached = is_reached or used >= limit
-    if not amounts:
-        return ""
-    state = "full" if is_reached else "nearly full"
-    return f"{quota['Prefix']!r} is {state} ({', '.join(amounts)}); writes that do not fit are rejected"
 
 
 def limits_by_prefix(quotas: list[QuotaJson]) -> dict[str, Limits]:

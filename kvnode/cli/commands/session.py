@@ -139,7 +139,9 @@ def _emit_sessions(
         held[session_id] = {key: HeldKey()} | held.get(session_id, {})
     documents, rows = [], []
     for s in sessions:
-        keys = held.get(s.session_id, {})
+        locked = held.get(s.session_id, {})
+        keys = {key: lock for key, lock in locked.items() if not lock.is_waiting}
+        awaited = [key.removesuffix(s.session_id) for key in locked if key not in keys]
         creator = created[s.session_id].creator._asdict() if created else {}
         waiters = {key: lock.waiters for key, lock in keys.items()}
         ages = {key: lock.held_s for key, lock in keys.items()}
@@ -147,7 +149,7 @@ def _emit_sessions(
             dataclasses.asdict(s)
             | {"keys": [*keys], "waiters": waiters}
             | creator
-            | {"held_s": ages}
+            | {"held_s": ages, "waits_for": awaited}
         )
         may_hold = created[s.session_id].holds_keys if created else not is_complete
         rows.append(
@@ -158,12 +160,14 @@ def _emit_sessions(
                 f"{s.lock_delay_s:g}s",
                 s.behavior,
                 s.name,
-                _some([*keys]) or "-",
+                _some([*keys, *[f"(waits for {prefix})" for prefix in awaited]]) or "-",
                 str(sum(filter(None, waiters.values())))
                 if keys and None not in waiters.values()
                 else "-",
                 *[value or "-" for value in creator.values()],
-                _held_for(ages, holders.get(s.session_id)) if keys or may_hold else "-",
+                _held_for(ages, holders.get(s.session_id))
+                if keys or (may_hold and not awaited)
+                else "-",
             )
         )
     if output is Output.json:

@@ -12,14 +12,13 @@ import typer
 
 from kvnode.cli.cluster.diagnosis import diagnose
 from kvnode.cli.cluster.limits import describe_client, describe_rate
-from kvnode.cli.cluster.quotas import describe_if_full
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.durations import duration_option
 from kvnode.cli.formatting import table
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, emit_line, emit_text
 from kvnode.diagnosis import Diagnosis, is_up, is_voter
 from kvnode.net.documents.pods import PodJson
-from kvnode.net.documents.usage import LimitJson
+from kvnode.net.documents.usage import LimitJson, describe_if_full
 from kvnode.process.histogram import quantile
 
 _COUNTERS: Final = ("reads", "writes", "errors")

@@ -16,7 +16,6 @@ from kvnode.cli.cluster.clients import (
     missing_members,
     token_table,
 )
-from kvnode.cli.cluster.quotas import describe_if_full
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import (
     Output,
@@ -28,7 +27,13 @@ from kvnode.cli.output import (
     print_message,
 )
 from kvnode.errors import NotNow, PermissionDenied
-from kvnode.net.documents.usage import ClusterUsageJson, KeyUsageJson, NodeUsageJson, QuotaJson
+from kvnode.net.documents.usage import (
+    ClusterUsageJson,
+    KeyUsageJson,
+    NodeUsageJson,
+    QuotaJson,
+    describe_if_full,
+)
 
 _ClientKind = Literal["Tokens", "Addresses"]
 _Row = Mapping[str, object]

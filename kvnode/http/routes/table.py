@@ -84,7 +84,7 @@ def build_routes(
         *AclRoutes(replica, access, settings).routes(),
         *unsupported.routes(access),
         *declare(ui.routes(ui=settings.ui, root=not settings.root_key), before_acls=True),
-        *(ui_api.routes() if settings.ui else ()),
+        *(ui_api.routes(context) if settings.ui else ()),
         *(ui_overview.routes(context) if settings.ui else ()),
         *(RootKeyRoutes(context).routes() if settings.root_key else ()),
     )

@@ -1,6 +1,8 @@
 """The responses of ``/usage``, ``/quotas`` and ``/limits``."""
 
-from typing import TypedDict
+from typing import Final, TypedDict
+
+_FREE_FRACTION_MIN: Final = 0.1
 
 
 class PrefixUsageJson(TypedDict):
@@ -25,6 +27,29 @@ class QuotaJson(PrefixUsageJson):
 
     MaxKeys: int | None
     MaxBytes: int | None
+
+
+def describe_if_full(quota: QuotaJson) -> str:
+    """Describe a quota that is full or nearly so. Return an empty string for any other.
+
+    A quota rejects the write that would exceed it, so its usage usually stops short of the limit. It is
+    nearly full if less than a tenth is free, or if another key of the average size would not fit.
+    """
+    amounts, is_reached = [], False
+    for unit, used, limit in (
+        ("keys", quota["Keys"], quota["MaxKeys"]),
+        ("bytes", quota["Bytes"], quota["MaxBytes"]),
+    ):
+        if limit is None:
+            continue
+        average = used / max(1, quota["Keys"])
+        if limit - used < max(1, average, limit * _FREE_FRACTION_MIN):
+            amounts.append(f"{used} of {limit} {unit}")
+            is_reached = is_reached or used >= limit
+    if not amounts:
+        return ""
+    state = "full" if is_reached else "nearly full"
+    return f"{quota['Prefix']!r} is {state} ({', '.join(amounts)}); writes that do not fit are rejected"
 
 
 class LimitJson(TypedDict):

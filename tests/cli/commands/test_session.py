@@ -55,6 +55,25 @@ def test_age_of_a_semaphore_slot_is_unknown(admin: Run, node_with_acls: str) -> 
     assert (header[-1], row[-1]) == ("held_for", "unknown")
 
 
+@pytest.mark.integration
+def test_waiter_of_a_semaphore_is_not_listed_as_a_holder(admin: Run, node_with_acls: str) -> None:
+    def take_turn() -> None:
+        with SyncKvnodeClient(node_with_acls, token=MANAGEMENT) as kv, kv.lock("pool", limit=2):
+            pass
+
+    with (
+        ThreadPoolExecutor() as pool,
+        SyncKvnodeClient(node_with_acls, token=MANAGEMENT) as kv,
+        kv.lock("pool", limit=2),
+        kv.lock("pool", limit=2),
+    ):
+        pool.submit(take_turn)
+        block_until(lambda: "(waits for pool/)" in admin("session list").stdout)
+        listed = json.loads(admin("session list -o json").stdout)
+    states = sorted((each["waits_for"], [*each["waiters"].values()]) for each in listed)
+    assert states == [([], [1]), ([], [1]), (["pool/"], [])]
+
+
 def test_ages_are_rounded_down() -> None:
     ages = [at_least(age_s) for age_s in (None, 0, 59, 61, 7199, 2 * 86_400 - 1)]
     assert ages == ["unknown", ">=0s", ">=59s", ">=1m1s", ">=1h59m", ">=1d23h"]

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvnode.cli.cluster.quotas import describe_if_full
+from kvnode.net.documents.usage import describe_if_full
 from tests.cli.shared_nodes import MANAGEMENT, Run
 
 pytestmark = pytest.mark.slow

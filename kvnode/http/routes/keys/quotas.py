@@ -55,7 +55,7 @@ def routes(settings: HttpSettings) -> tuple[Route, ...]:
 
 def _list(request: Request) -> Read:
     """List the quotas with their usage."""
-    document = Document("quotas", lambda view: (view.meta.data_index, Items(_quotas(view))))
+    document = Document("quotas", lambda view: (view.meta.data_index, Items(each_quota(view))))
     return Read(request.options.validated(), lambda *_: Listing(document), v1=False)
 
 
@@ -110,7 +110,8 @@ def _usage(prefix: bytes, keys: int, size: int) -> PrefixUsageJson:
     return {"Prefix": prefix.decode("utf-8", "replace"), "Keys": keys, "Bytes": size}
 
 
-def _quotas(view: View) -> Iterator[QuotaJson]:
+def each_quota(view: View) -> Iterator[QuotaJson]:
+    """Yield the quotas as the API shows them."""
     return (quota_json(decode_quota(*row)) for row in view.rows(QUOTAS))
 
 

@@ -13,6 +13,7 @@ from kvnode.http.operations import Listing, Read, ReplicaCall, Request
 from kvnode.http.parameters import BOOLEAN, READING, Parameter
 from kvnode.http.query_options import QueryOptions
 from kvnode.http.router import Route, data_route
+from kvnode.http.routes.sessions.semaphores import contenders
 from kvnode.replica.facade import Consistency
 from kvnode.replica.locks.queues import key_digest
 from kvnode.store.lock_starts import lock_starts
@@ -74,8 +75,14 @@ def _each_lock(
                 break
         yield None
     starts = (yield from lock_starts(unfiltered(view), holders)) if least_age else {}
+    slots = {} if waiters is None else (yield from contenders(view, holders))
     for key, session in holders.items():
-        more = b"" if waiters is None else b',"Waiters":%d' % waiters.get(key_digest(key), 0)
+        if key not in slots:
+            more = b"" if waiters is None else b',"Waiters":%d' % waiters.get(key_digest(key), 0)
+        elif slots[key].is_waiting:
+            more = b',"Waiters":0,"IsWaiting":true'
+        else:  # a truncated list may lack some waiters
+            more = b',"Waiters":%d' % slots[key].waiters if len(holders) < LOCKS_MAX else b""
         if least_age and key in starts and (age_s := least_age(starts[key])) is not None:
             more += b',"HeldSeconds":%d' % age_s
         yield b'{"Session":"%b","Key":%b%b}' % (session.encode(), json_string(key), more)

@@ -9,20 +9,25 @@ import json
 from base64 import b64encode
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
+from functools import partial
 from operator import attrgetter
 from typing import Any, Final
 
 from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.filtered_store import unaudited_authorizer, unfiltered_catalog
 from kvnode.acl.rules import NAMED, UNNAMED, Access
-from kvnode.http.listing.json_stream import Document, Items
+from kvnode.http.context import HttpContext
+from kvnode.http.listing.json_stream import Document, Items, never_reused
+from kvnode.http.messages import JSON_TYPE, Response, dump_json
 from kvnode.http.operations import Listing, Read, Request
 from kvnode.http.parameters import STALE
-from kvnode.http.route_permissions import data_permissions_only
+from kvnode.http.route_permissions import OPERATOR_READ, data_permissions_only
 from kvnode.http.router import Group, Route, declare
+from kvnode.http.routes.keys.quotas import each_quota
 from kvnode.net.api_error import ApiError
+from kvnode.net.documents.usage import describe_if_full
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, WARNING, affects_services, fold
-from kvnode.store.encoding.records import KV, decode_key
+from kvnode.store.encoding.records import DELAYS, KV, decode_delay, decode_key, key_range
 from kvnode.store.view import View
 
 NAMES_MAX: Final = 200
@@ -42,7 +47,7 @@ _Summary = Iterator[dict[str, Any] | None]
 """JSON objects, with None wherever the caller may yield to the event loop."""
 
 
-def routes() -> tuple[Route, ...]:
+def routes(context: HttpContext) -> tuple[Route, ...]:
     """Return the routes under ``/ui/api/``."""
     api = "/ui/api/"
     declared = (
@@ -51,11 +56,20 @@ def routes() -> tuple[Route, ...]:
         Route("POST", api + "previews", previews, consul_path="/v1/kv/", names_in_body=True),
         Route("POST", api + "permissions", permissions),
         Route("GET", api + "folders", folders),
+        Route("GET", api + "limits", partial(limits, context)),
+        Route(
+            "GET",
+            api + "lock-delays",
+            partial(lock_delays, context),
+            consul_path="/v1/session/locks",
+        ),
+    )
+    quotas = Route(
+        "GET", api + "full-quotas", full_quotas, needs=OPERATOR_READ, consul_path="/quotas"
     )
     return declare(
-        declared,
+        (*declare(declared, needs=data_permissions_only), quotas),
         parameters=(STALE,),
-        needs=data_permissions_only,
         may_only_read=True,
         group=Group.OPERATIONS,
         before_restore=True,
@@ -92,7 +106,11 @@ def permissions(request: Request) -> Read:
         rights = "" if rules is None else rules.digest()
         return view.meta.data_index, Items(
             (rules is None or check(rules) for check in checks),
-            around=lambda allowed: {"ACLs": rules is not None, "Rights": rights, "Allowed": allowed},
+            around=lambda allowed: {
+                "ACLs": rules is not None,
+                "Rights": rights,
+                "Allowed": allowed,
+            },
         )
 
     document = Document(("permissions", texts), read)
@@ -108,6 +126,46 @@ def folders(request: Request) -> Read:
         return view.meta.data_index, Items(each.decode(errors="replace") for each in prefixes)
 
     document = Document("folders", read)
+    return Read(request.options.validated(), lambda *_: Listing(document))
+
+
+def limits(context: HttpContext, request: Request) -> Read:
+    """Read the size of the largest value, and of the largest copy or move (internal to the web UI)."""
+    settings = context.settings
+    body = {
+        "ValueBytes": settings.value_bytes_max,
+        "CopyKeys": settings.copy_keys_max,
+        "CopyBytes": settings.copy_bytes_max,
+    }
+    return Read(request.options.validated(), lambda *_: Response(200, JSON_TYPE, dump_json(body)))
+
+
+def lock_delays(context: HttpContext, request: Request) -> Read:
+    """List the keys that are in their lock-delay, with its length (internal to the web UI)."""
+
+    def each(view: View) -> _Summary:
+        for row in view.each_row(*key_range(DELAYS, b"")):
+            if row is not None and context.replica.lock_turns.is_delayed(key := row[0][1:]):
+                yield {"Key": key.decode(errors="replace"), "Seconds": decode_delay(*row)[1] / 1e9}
+            yield None
+
+    document = Document(
+        "lock-delays",
+        lambda view: (view.meta.kv_index, Items(each(view))),
+        data_version=never_reused,
+    )
+    return Read(request.options.validated(), lambda *_: Listing(document))
+
+
+def full_quotas(request: Request) -> Read:
+    """Describe the quotas that are full or nearly so (internal to the web UI)."""
+
+    def read(view: View) -> tuple[int, Items]:
+        return view.meta.data_index, Items(
+            describe_if_full(each) or None for each in each_quota(view)
+        )
+
+    document = Document("full-quotas", read)
     return Read(request.options.validated(), lambda *_: Listing(document))
 
 
@@ -190,7 +248,11 @@ def _by_status(counts: Counter[str]) -> dict[str, int]:
 
 
 def _services(view: View, health: _Health) -> _Summary:
-    """Summarize the visible services. As in ``/v1/health``, instances on hidden nodes are omitted."""
+    """Summarize the visible services.
+
+    As in ``/v1/health``, instances on hidden nodes are omitted, and names that differ only in case share
+    their instances.
+    """
     catalog = view.catalog()
     visible_nodes = set()
     for node in catalog.each_node():
@@ -198,15 +260,15 @@ def _services(view: View, health: _Health) -> _Summary:
             visible_nodes.add(fold(node.name))
         yield None
     tags: defaultdict[str, dict[str, None]] = defaultdict(dict)
-    counts: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    counts: defaultdict[bytes, Counter[str]] = defaultdict(Counter)
     for service in catalog.each_service():
         if service is not None:
             tags[service.name].update(dict.fromkeys(service.tags))
             if fold(service.node) in visible_nodes:
-                counts[service.name][health.of(service.node, service.service_id)] += 1
+                counts[fold(service.name)][health.of(service.node, service.service_id)] += 1
         yield None
     for name, its_tags in tags.items():
-        yield {"Name": name, "Tags": list(its_tags), "Instances": _by_status(counts[name])}
+        yield {"Name": name, "Tags": list(its_tags), "Instances": _by_status(counts[fold(name)])}
 
 
 def _nodes(view: View, health: _Health) -> _Summary:

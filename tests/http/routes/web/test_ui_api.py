@@ -45,6 +45,32 @@ async def test_summaries_count_only_visible_instances(acl_client):
         assert (await acl_client.request("GET", f"/ui/api/{path}", secret="")).json == []
 
 
+async def test_names_that_differ_in_case_share_their_health(acl_client):
+    await register(acl_client, "a", "Orders", "passing")
+    await register(acl_client, "b", "orders", "critical")
+    found = (await acl_client.request("GET", "/ui/api/services")).json
+    both = {"passing": 1, "warning": 0, "critical": 1}
+    assert {each["Name"] for each in found if each["Instances"] == both} == {"Orders", "orders"}
+
+
+async def test_only_running_lock_delays_and_full_quotas_are_listed_to_their_readers(acl_client):
+    for key, delay in (("b", "1s"), ("a", "30s")):
+        body = json.dumps({"LockDelay": delay}).encode()
+        session = (await acl_client.request("PUT", "/v1/session/create", body)).json["ID"]
+        await acl_client.request("PUT", f"/v1/kv/{key}?acquire={session}")
+        await acl_client.request("PUT", f"/v1/session/destroy/{session}")
+    await asyncio.sleep(2)  # in virtual time
+    for quota in ("a?keys=1", "b?keys=100"):
+        await acl_client.request("PUT", f"/quotas/{quota}")
+    delays, quotas = "/ui/api/lock-delays", "/ui/api/full-quotas"
+    assert (await acl_client.request("GET", delays)).json == [{"Key": "a", "Seconds": 30}]
+    (description,) = (await acl_client.request("GET", quotas)).json
+    assert description.startswith("'a' is full")
+    secret = (await acl_client.token('key "b" { policy = "read" }'))["SecretID"]
+    assert (await acl_client.request("GET", delays, secret=secret)).json == []
+    assert (await acl_client.request("GET", quotas, secret=secret)).status == 403
+
+
 async def test_previews_are_truncated_and_omit_hidden_keys(acl_client):
     for key in ("a", "b"):
         await acl_client.request("PUT", f"/v1/kv/{key}", b"x" * 1000)
