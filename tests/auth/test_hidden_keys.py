@@ -108,6 +108,9 @@ async def test_key_list_policy_covers_every_way_to_enumerate_keys(start) -> None
     assert (await acl_client.request("GET", "/v1/session/locks", secret=reader)).json == []
     assert len((await acl_client.request("GET", "/v1/session/locks", secret=lister)).json) == 1
     assert (await acl_client.request("GET", "/v1/kv/a/name", secret=reader)).status == 200
+    await acl_client.request("PUT", f"/v1/session/destroy/{session}")
+    assert (await acl_client.request("GET", "/ui/api/lock-delays", secret=reader)).json == []
+    assert len((await acl_client.request("GET", "/ui/api/lock-delays", secret=lister)).json) == 1
 
 
 async def test_unreadable_prefix_is_marked_by_the_rules_and_not_by_the_data(acl_client) -> None:

@@ -14,7 +14,8 @@ from operator import attrgetter
 from typing import Any, Final
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.filtered_store import unaudited_authorizer, unfiltered_catalog
+from kvnode.acl.filtered_store import has_permission, unaudited_authorizer, unfiltered_catalog
+from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import NAMED, UNNAMED, Access
 from kvnode.http.context import HttpContext
 from kvnode.http.listing.json_stream import Document, Items, never_reused
@@ -145,7 +146,11 @@ def lock_delays(context: HttpContext, request: Request) -> Read:
 
     def each(view: View) -> _Summary:
         for row in view.each_row(*key_range(DELAYS, b"")):
-            if row is not None and context.replica.lock_turns.is_delayed(key := row[0][1:]):
+            if (
+                row is not None
+                and context.replica.lock_turns.is_delayed(key := row[0][1:])
+                and has_permission(view, Permission("key", Access.LIST, key))
+            ):
                 yield {"Key": key.decode(errors="replace"), "Seconds": decode_delay(*row)[1] / 1e9}
             yield None
 
