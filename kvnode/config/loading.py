@@ -116,9 +116,10 @@ def load_with_errors(
         config = replace(config, data_dir=image_data_dir(environ))
     if _stands_in_for_consul(invocation, argv, environ, mounted):
         config = _with_consul_defaults(config, given)
-    with findings.collecting():
-        config = _with_consuls_plain_port(config, keys)
-    if "tls_verify_clients" not in {*variables, *flags, *keys}:
+    # Unlike Consul's verify_incoming, kvnode's own setting is never weakened implicitly.
+    if not (config.tls_verify_clients and "tls_verify_clients" in {*variables, *flags, *keys}):
+        with findings.collecting():
+            config = _with_consuls_plain_port(config, keys)
         config = _exempt_plain_http(config, notices)
     findings.errors += _conflicts(config, given)
     findings.errors += _acl_errors(config)

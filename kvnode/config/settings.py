@@ -522,7 +522,7 @@ class Config:
     tls_http: bool = _security(
         True,
         "Serve HTTPS on --http-port. Has no effect without --tls-cert-file. Defaults to off if Consul's "
-        "ports.https or -https-port opens a second port.",
+        "ports.https or -https-port opens a second port, unless --tls-verify-clients is set.",
     )
     tls_verify_clients: bool = _security(
         False,

@@ -130,6 +130,22 @@ def test_consuls_https_port_applies_unless_a_setting_overrides_it(
     assert loaded.notices == ()
 
 
+def test_consuls_https_port_does_not_open_a_way_around_tls_verify_clients() -> None:
+    hcl, on, off = PORTS + "dns_port = -1\n", "--tls-verify-clients", "--no-tls-verify-clients"
+    for loaded in (
+        configured(hcl, on),
+        configured(hcl + "tls_verify_clients = true"),
+        configured(hcl, KVNODE_TLS_VERIFY_CLIENTS="true"),
+    ):
+        assert urls(loaded) == ["https://127.0.0.1:8500", LOCAL_HTTPS]
+    for loaded in (
+        configured(hcl, off),
+        configured(hcl, on, "--no-tls-http"),
+        configured(hcl + "verify_incoming = true"),
+    ):
+        assert urls(loaded) == [LOCAL_HTTP, LOCAL_HTTPS]
+
+
 def test_consuls_https_port_stays_closed_without_a_certificate() -> None:
     loaded = load(["--data-dir=/d", f"-hcl={PORTS}"], {})
     assert urls(loaded) == [LOCAL_HTTP]
