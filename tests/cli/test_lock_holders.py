@@ -81,4 +81,5 @@ def test_sessions_are_listed_and_destroyed_with_their_keys(run: Run, cluster_of_
     listed = json.loads(run("session", "list", "-o", "json").stdout)
     assert [len(each["keys"]) for each in listed if each["session_id"] == session] == [4]
     destroyed = run("session", "destroy", session)
-    assert destroyed.stderr == f"destroyed {session}, which released {keys}\n"
+    delay = "; its lock-delay blocks new holders for 15s"
+    assert destroyed.stderr == f"destroyed {session}, which released {keys}{delay}\n"

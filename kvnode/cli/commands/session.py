@@ -301,9 +301,9 @@ def destroy(
     if len(prefix) < _PREFIX_MIN:
         fail(f"pass at least {_PREFIX_MIN} characters of the session's ID", code=2)
 
-    async def run(kv: KvnodeClient) -> tuple[str, list[str], str]:
-        behaviors = {s.session_id: s.behavior for s in await kv.sessions()}
-        ids = [each for each in behaviors if each.startswith(prefix)]
+    async def run(kv: KvnodeClient) -> tuple[SessionInfo, list[str]]:
+        sessions = {s.session_id: s for s in await kv.sessions()}
+        ids = [each for each in sessions if each.startswith(prefix)]
         if not ids and await may_hide_sessions(kv):
             fail(f"no such session: {session}, or the token may not read it")
         if len(ids) != 1:
@@ -311,11 +311,15 @@ def destroy(
         held, _ = await keys_by_session(kv)
         if not dry_run:
             await kv.destroy_session(ids[0])
-        return ids[0], [*held.get(ids[0], {})], behaviors[ids[0]]
+        return sessions[ids[0]], [*held.get(ids[0], {})]
 
-    destroyed, keys, behavior = cluster.call(run)
+    found, keys = cluster.call(run)
+    destroyed, behavior = found.session_id, found.behavior
     action = f"would {behavior}" if dry_run else f"{behavior}d"
     effect = f", which {action} {_some(keys)}" if keys else ""
+    # No other session locks the key of a semaphore's contender.
+    if found.lock_delay_s and not all(key.endswith(destroyed) for key in keys):
+        effect += f"; its lock-delay blocks new holders for {found.lock_delay_s:g}s"
     finish(
         output, f"{_verb(dry_run)} {destroyed}{effect}", session_id=destroyed, keys=keys, **facts
     )

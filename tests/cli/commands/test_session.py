@@ -29,6 +29,21 @@ def test_session_is_listed_until_it_is_destroyed(admin: Run, node_with_acls: str
 
 
 @pytest.mark.integration
+@pytest.mark.parametrize(
+    ("key", "delay", "is_named"),
+    [("job", "9s", True), ("job", "0s", False), ("pool/{}", "9s", False), ("", "9s", False)],
+)
+def test_destroy_names_a_lock_delay_that_blocks_others(
+    admin: Run, node_with_acls: str, key: str, delay: str, is_named: bool
+) -> None:
+    with SyncKvnodeClient(node_with_acls, token=MANAGEMENT) as kv:
+        session = kv.request("PUT", "/v1/session/create", json={"LockDelay": delay}).json()["ID"]
+        if key:
+            kv.put(f"{delay}/{key.format(session)}", "", acquire=session)
+    assert ("lock-delay" in admin(f"session destroy {session}").stderr) == is_named
+
+
+@pytest.mark.integration
 def test_list_shows_the_waiters_of_each_holder(admin: Run, node_with_acls: str) -> None:
     def take_turn() -> None:
         with kv.lock("queued"):
