@@ -3,6 +3,8 @@
 import { apiRequest, getJson } from "./api.js";
 import { $, changed, copyText, make, toast } from "./dom.js";
 import { asDuration } from "./encoding.js";
+import { keepCurrent } from "./freshness.js";
+import { may } from "./permissions.js";
 import { millisecondsOf } from "./timestamps.js";
 
 const FIELDS = {
@@ -172,6 +174,7 @@ export function startAclEditor() {
     if (isDirty() && !confirm(`Discard unsaved changes to this ${editing.kind}?`)) event.preventDefault();
   });
   window.addEventListener("beforeunload", (event) => { if (isDirty()) event.preventDefault(); });
+  keepCurrent({ forget(isNewUser) { if ((isNewUser || !may.readAcls) && !isDirty()) $("acl-box").close(); } });
   $("secret-copy").addEventListener("click", async () => { $("secret-note").textContent = await copyText($("secret")); });
   $("secret-box").addEventListener("close", () => { $("secret").value = $("secret-note").textContent = ""; });
 }

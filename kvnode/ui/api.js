@@ -8,6 +8,7 @@ import { reasonOf } from "./reasons.js";
 const SLOW_MS = 400; // delay before the waiting indicator appears
 const READ_TIMEOUT_MS = 20_000; // until a response begins; longer than a node waits for a leader
 const WRITE_TIMEOUT_MS = 60_000;
+const UNKNOWN_OUTCOME = " The change may or may not have been applied.";
 const TOKEN = "kvnode-token";
 
 // The ACL token's secret is kept in session storage, which is private to the browser tab.
@@ -115,6 +116,7 @@ export async function apiRequest(method, path, options = {}) {
   const waitMs = Number(/[?&]wait=(\d+)s/.exec(path)?.[1] ?? 0) * 1000;
   const timeout = new AbortController();
   const timer = setTimeout(() => timeout.abort(), timeoutMs + waitMs);
+  const unknown = isRead ? "" : UNKNOWN_OUTCOME;
   let response;
   try {
     const headers = token ? { "X-Consul-Token": token } : {};
@@ -124,7 +126,6 @@ export async function apiRequest(method, path, options = {}) {
     response = await (signal ? sent : shownWaiting(sent));
   } catch (error) {
     if (signal?.aborted) throw error;
-    const unknown = isRead ? "" : " The change may or may not have been applied.";
     throw new Error((timeout.signal.aborted ? "The node does not respond." : "The node is unreachable.") + unknown);
   } finally {
     clearTimeout(timer);
@@ -132,6 +133,9 @@ export async function apiRequest(method, path, options = {}) {
   if (isRead && options.token === undefined && token !== secret()) return apiRequest(method, path, options); // the response belongs to the previous user
   const node = response.headers.get("X-Kvnode-Node");
   if (node) $("node").textContent = `served by ${node}`;
+  else if (response.status >= 500 && !reasonOf(response)) { // the node may have received the request before the proxy gave up
+    throw Object.assign(new Error(`A proxy returned HTTP ${response.status}.${unknown}`), { status: response.status });
+  }
   if (!response.ok && response.status !== 404) {
     const text = (await response.text()).trim() || response.headers.get("X-Kvnode-Reason") || "";
     const reason = reasonOf(response);

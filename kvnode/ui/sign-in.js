@@ -118,7 +118,7 @@ async function readAccess() {
   else if (!Object.values(may).includes(true)) showScreen(true);
 }
 
-export const loadAccess = keepCurrent({ load: readAccess, poll: readAccess });
+export const loadAccess = keepCurrent({ load: readAccess, poll: readAccess, forget: () => $("token-box").close() });
 
 async function use(value) {
   if (!await mayHandOver(value)) return;

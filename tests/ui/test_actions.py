@@ -83,6 +83,29 @@ async def test_conflict_shows_changed_flags(site: Site, typed: str, saved: int) 
     assert (await site.entry("x"))["Flags"] == saved
 
 
+@pytest.mark.parametrize(
+    ("status", "message"),
+    [
+        (504, "A proxy returned HTTP 504. The change may or may not have been applied."),
+        (413, "rejected by the proxy"),
+    ],
+)
+async def test_timeout_of_a_proxy_leaves_the_outcome_of_a_write_unknown(
+    site: Site, status: int, message: str
+) -> None:
+    await site.put("x", "one")
+    await site.open("x")
+    await site.tab.run(f"""{{
+      const send = window.fetch;
+      window.fetch = async (path, options) => (options.method === 'PUT'
+        ? new Response('rejected by the proxy', {{ status: {status} }}) : send(path, options));
+    }}""")
+    await site.tab.type("#value", "two")
+    await site.tab.click("#save")
+    await site.tab.until("!document.getElementById('toast').hidden")
+    assert await site.tab.texts("#toast") == [message]
+
+
 async def test_download_keeps_its_name(site: Site, tmp_path: Path) -> None:
     await site.put("logo.png", b"\x89PNG")
     await site.open("logo.png")

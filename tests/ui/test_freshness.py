@@ -147,6 +147,31 @@ async def test_change_of_rights_reaches_the_banner_the_buttons_and_the_open_key(
     assert await tab.texts("#keys a") == []
 
 
+async def test_dialogs_close_with_their_token_unless_they_have_edits(site: Site) -> None:
+    tab = site.tab
+    policy = await call(site, "PUT", "acl/policy", {"Name": f"{site.prefix[:-1]}-shown"})
+    (own,) = (await token_for(site, 'acl = "write"'))["Policies"]
+    edit = f"import('./acl-editor.js').then(({{ editAcl }}) => editAcl('policy', '{policy['ID']}'))"
+    await tab.open(f"{site.url}/ui/#acls")
+    for script, typed, remaining in (
+        ("document.getElementById('access').click()", "", []),
+        (edit, "", []),
+        (edit, "# edited", ["acl-box"]),
+    ):
+        token = await call(site, "PUT", "acl/token", {"Policies": [own]})
+        await tab.type("#token", token["SecretID"])
+        await tab.enter()
+        await tab.until("document.getElementById('access').innerText === 'Signed in'")
+        await tab.run(script)
+        await tab.until("document.querySelector('dialog[open]')")
+        if typed:
+            await tab.type("#acl-form textarea", typed)
+        await call(site, "DELETE", f"acl/token/{token['AccessorID']}")
+        await site.wait_for_text("Your token has expired or was deleted.")
+        shown = "[...document.querySelectorAll('dialog[open]')].map(({ id }) => id)"
+        assert await tab.run(shown) == remaining
+
+
 async def expire_during_an_edit(site: Site) -> None:
     await site.put("x", "hush")
     token = await token_for(site, f'key_prefix "{site.prefix}" {{ policy = "write" }}')
