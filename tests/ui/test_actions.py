@@ -12,8 +12,8 @@ import pytest_asyncio
 from kvnode.client.locks import SEMAPHORE_FLAGS
 from tests.support.processes import Cluster, running_cluster
 from tests.support.waiting import until
+from tests.ui.registrations import call, register
 from tests.ui.sites import Site
-from tests.ui.test_views import call, register
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 

@@ -11,7 +11,7 @@ from tests.support.processes import running_cluster
 from tests.support.waiting import until
 from tests.ui.browser import Browser, Tab
 from tests.ui.sites import Site
-from tests.ui.test_acls import MANAGEMENT, call, nodes, sign_in, token_for
+from tests.ui.with_acls import MANAGEMENT, call, nodes, sign_in, token_for
 
 __all__ = ["nodes"]
 

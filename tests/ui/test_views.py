@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
-from typing import Any
 from urllib.parse import quote
 
 import pytest
 
 from tests.support.waiting import until
 from tests.ui.picture import picture, send_requests
+from tests.ui.registrations import call, register
 from tests.ui.sites import Site
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
@@ -40,23 +40,6 @@ async def test_lock_can_be_released_and_session_destroyed(site: Site) -> None:
     )
     async with site.nodes.session.get(f"{address}/info/{session}") as response:
         assert await response.json() == []
-
-
-async def call(site: Site, path: str, body: dict[str, Any]) -> Any:
-    async with site.nodes.session.put(f"{site.url}/v1/{path}", json=body) as response:
-        assert response.status == 200, await response.text()
-        return await response.json()
-
-
-async def register(site: Site, node: str, service: str, *statuses: str, text: str = "x") -> None:
-    """Register one instance per status, with ``text`` in every free-form field."""
-    for number, status in enumerate(statuses):
-        name = f"{service}-{number}"
-        await call(site, "catalog/register", {
-            "Node": node, "Address": "::1", "NodeMeta": {"rack": text},
-            "Service": {"ID": name, "Service": service, "Port": 80, "Tags": [text], "Meta": {"v": text}},
-            "Check": {"CheckID": name, "Name": text, "ServiceID": name, "Status": status, "Output": text},
-        })  # fmt: skip
 
 
 async def test_failing_services_come_first_and_decide_the_indicator(site: Site) -> None:
