@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import Any
 from zlib import crc32
 
@@ -54,8 +53,12 @@ class IdentityFile:
 
     def save_running_time(self, data: bytes) -> None:
         """Replace the file with the node's running time, if that is possible."""
-        stored = _with_checksum(data)
-        write = partial(write_atomically, self._fs, self._directory, RUNNING_TIME_NAME, stored)
+
+        def write() -> None:
+            # Otherwise the directory may have been replaced.
+            if self._fs.exists(f"{self._directory}/{IDENTITY_NAME}"):
+                write_atomically(self._fs, self._directory, RUNNING_TIME_NAME, _with_checksum(data))
+
         self._worker.submit(write, lambda _none, _error: None)
 
     def save(self, cluster_id: str, pledge: str, done: _Written) -> None:

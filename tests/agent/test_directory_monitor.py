@@ -130,6 +130,14 @@ def is_flushed(node) -> bool:
     return False
 
 
+def pause_if_flushed(node) -> bool:
+    """Pause the node, so that it begins no table between ``is_flushed`` and the deletion."""
+    node.signal(signal.SIGSTOP)
+    if not (is_paused := is_flushed(node)):
+        node.signal(signal.SIGCONT)
+    return is_paused
+
+
 def has_final_identity(node) -> bool:
     """Whether a new node has stopped rewriting its identity. Disturbing such a write stops the node."""
     record = read_identity(OsFileSystem(), str(node.data)).record
@@ -161,7 +169,7 @@ async def test_files_that_are_deleted_on_all_servers_are_restored(tmp_path, patt
             )
         for node in cluster.nodes:
             await cluster.get(node, "applied")
-            await cluster.until(partial(is_flushed, node), "RocksDB has finished its tables")
+            await cluster.until(partial(pause_if_flushed, node), "RocksDB has finished its tables")
             paths = list(node.data.glob(pattern))
             assert paths
             for path in paths:
@@ -169,6 +177,7 @@ async def test_files_that_are_deleted_on_all_servers_are_restored(tmp_path, patt
                     path.unlink(missing_ok=True)
                 elif pattern == path.name:
                     shutil.rmtree(path.rename(tmp_path / "deleted"))  # not while it is refilled
+            node.signal(signal.SIGCONT)
         # Large values start flushes, but also a compaction that would replace the deleted tables.
         value_bytes = 0 if pattern.endswith((".sst", "/*")) else 1500
         async with Writers(cluster, 4, "after", value_bytes=value_bytes) as after:

@@ -196,6 +196,7 @@ def test_peer_error_never_stops_the_requesting_node(kind):
         errors.Compacted: lambda: errors.Compacted(1, 2, 3),
         errors.ValuePurged: lambda: errors.ValuePurged(1, 2, 3),
         errors.HistoryIncomplete: lambda: errors.HistoryIncomplete(1, 2, 3, [b"key"]),
+        errors.StalePlan: lambda: errors.StalePlan(["key"], []),
         errors.TimeUnknown: lambda: errors.TimeUnknown(2, 3),
         errors.TransactionFailed: lambda: errors.TransactionFailed(((0, "why"),)),
     }

@@ -40,6 +40,7 @@ from tests.suites.fuzz.harness import (
 from tests.support.http.kv_requests import parse_kv
 from tests.support.replicas import ObservedReplica
 from tests.support.server import HttpNode
+from tests.support.waiting import until
 
 OPTIONS = {
     "node_name": "n",
@@ -304,6 +305,8 @@ class Shell:
         await self.turns(socket)
         socket.close()
         await self.turns(socket)
+        # On a busy machine, the replica delays writes with a timer, which turns do not wait for.
+        await until(lambda: not self.server.admission_control.requests, "all requests have ended")
         is_lean = sum(recorder.counts.values()) - recorder.fast == before
         stored = [without_session_id(command) for command in self.replica.commands]
         return Exchange(bytes(socket.written), stored, is_lean)
