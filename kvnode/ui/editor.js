@@ -5,6 +5,7 @@ import { allowed, isGrantedTo, may } from "./permissions.js";
 import { Watcher } from "./watch.js";
 import { describeBreakage } from "./code-editor.js";
 import { apiRequest, deleteKey, keyHashOf, keyPath, readKey, withStale, writeKey } from "./api.js";
+import { keepCurrent } from "./freshness.js";
 import { clearHistory, loadHistory, purgeHistory, readHistory } from "./history.js";
 import { $, counted, make, perform, saveFile, toast } from "./dom.js";
 import { asBytes, asDuration, checkFlags } from "./encoding.js";
@@ -118,9 +119,27 @@ function show(name, entry) {
   draw();
 }
 
-function drawHistory() {
-  if (key && $("past").open) loadHistory(key, replaceValue);
-  else clearHistory();
+let loaded = null; // the revision that was last loaded into the editor
+
+// Reads the history if it is open, and returns its revisions. A loaded value that has been erased is discarded,
+// unless it was edited.
+async function drawHistory() {
+  const revisions = key && $("past").open ? await loadHistory(key, loadRevision) : clearHistory();
+  const isErased = revisions?.some(({ index, isPurged }) => isPurged && index === loaded?.index);
+  if (isErased && isDirty() && isSameValue(typedValue(), loaded.content)) {
+    putValue(base, true);
+    draw();
+  }
+  if (isErased) loaded = null;
+  return revisions;
+}
+
+// The value may have been erased since the list was read.
+async function loadRevision(index) {
+  const revision = (await drawHistory())?.find((each) => each.index === index && each.content);
+  if (!revision) return;
+  loaded = revision;
+  replaceValue(revision.content);
 }
 
 // --- reading -------------------------------------------------------------------------------------
@@ -388,6 +407,7 @@ export function startEditor(whenPlaced) {
   $("keep").addEventListener("click", keepMine);
   $("reset").addEventListener("click", () => (key === "" ? newKey(suggested) : openKey(key)));
   $("past").addEventListener("toggle", drawHistory);
+  keepCurrent({ poll: drawHistory }); // a purge wakes no watcher
   document.addEventListener("visibilitychange", watch);
   window.addEventListener("beforeunload", (event) => { if (isDirty()) event.preventDefault(); });
 }

@@ -69,7 +69,7 @@ function revisionRow(key, revisions, at, use) {
   const { index, time, author, isPurged, content } = revisions[at];
   const compare = button("Diff", () => showDiff(key, revisions, at, labelOf), "", `Diff of the change at index ${index}`);
   compare.disabled = at === revisions.length - 1;
-  const take = button("Load", () => use(content), "writes", `Load the value at index ${index}`);
+  const take = button("Load", () => use(index), "writes", `Load the value at index ${index}`);
   take.disabled = !content;
   take.title = "Load this value into the editor without saving it";
   let shown = isPurged ? "(erased)" : "(deleted)";
@@ -86,7 +86,8 @@ export function clearHistory() {
   $("past-note").textContent = "";
 }
 
-// Shows a key's history. `use` is called with the content of the revision that the user selects.
+// Shows a key's history. `use` is called with the index of the revision that the user selects. Returns the
+// revisions, or undefined if they could not be shown.
 export async function loadHistory(key, use, limit = latest?.key === key ? latest.limit : PAGE_REVISIONS) {
   if (latest?.key !== key) clearHistory(); // the list still shows another key
   const mine = latest = { key, limit };
@@ -99,6 +100,7 @@ export async function loadHistory(key, use, limit = latest?.key === key ? latest
       ? button("Show older", () => loadHistory(key, use, Math.min(2 * limit, REVISIONS_MAX)))
       : make("a", { href: `#changes/${hashOf(key).slice(2)}?fold=false` }, "Older revisions are under Changes.");
     redraw($("past-note"), more ? older : reach);
+    return revisions;
   } catch (error) {
     if (latest !== mine) return;
     clearHistory();

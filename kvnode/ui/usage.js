@@ -72,7 +72,7 @@ export async function usageView(prefix) {
   const readAt = new Date();
   const readClients = async () => {
     if (prefix) return {};
-    if (!may.readCluster) return { clients: [panel(message(hiddenBy("The clients are", "operator:read")))] };
+    if (!may.readCluster) return { clients: [panel(message(hiddenBy("The quotas and the clients are", "operator:read")))] };
     return getJson("../usage/cluster?limit=100").then(
       (usage) => ({ clients: clientTables(usage), isPartial: usage.Members.some((member) => member.Error) }),
       (error) => ({ clients: failed(error), isPartial: true }));

@@ -121,7 +121,9 @@ def _pattern(shown: str) -> str:
     """Return a regex for shown output. Numbers and spacing may vary, and JSON need only match in type."""
     if shown[0] in "[{":
         return re.escape(shown[0]) + ".*"
-    return re.sub(r"\d+", r"-?\\d+", re.sub(r"(\\ )+", r"\\s+", re.escape(shown)))
+    return re.sub(r"\d+", r"-?\\d+", re.sub(r"(\\ )+", r"\\s+", re.escape(shown))).replace(
+        "…", ".+"
+    )
 
 
 def run_page(page: str, address: str, folder: Path) -> list[str]:

@@ -108,6 +108,27 @@ async def test_refresh_removes_an_erased_value_from_every_part_of_the_page(site:
     assert await site.typed() == "safe"
 
 
+@pytest.mark.parametrize("is_loaded", [False, True])
+async def test_value_that_another_user_erases_leaves_the_history_and_the_editor(
+    site: Site, is_loaded: bool
+) -> None:
+    tab, name = site.tab, f"x{is_loaded}"
+    for value in ("hunter2", "clean"):
+        await site.put(name, value)
+    await sign_in(site, MANAGEMENT, f"#/{site.prefix}{name}")
+    await tab.click("#past summary")
+    await tab.wait_for_text("hunter2")
+    if is_loaded:
+        await tab.click("#revisions li:last-child .writes")
+        await tab.until("document.getElementById('value').value === 'hunter2'")
+    await erase(site, name)
+    if not is_loaded:  # before the next poll
+        await tab.run("document.querySelector('#revisions li:last-child .writes').click()")
+    await tab.wait_for_text("(erased)")
+    await until_gone(tab, "hunter2")
+    assert await site.typed() == "clean"
+
+
 async def test_refresh_renews_the_deleted_keys_and_closes_an_erased_one(site: Site) -> None:
     tab = site.tab
     await site.write({"a": "hunter2", "b": "two"})

@@ -305,8 +305,6 @@ class Shell:
         await self.turns(socket)
         socket.close()
         await self.turns(socket)
-        # On a busy machine, the replica delays writes with a timer, which turns do not wait for.
-        await until(lambda: not self.server.admission_control.requests, "all requests have ended")
         is_lean = sum(recorder.counts.values()) - recorder.fast == before
         stored = [without_session_id(command) for command in self.replica.commands]
         return Exchange(bytes(socket.written), stored, is_lean)
@@ -316,6 +314,8 @@ class Shell:
         idle, before = 0, (-1, -1)
         while idle < 6:
             await asyncio.sleep(0)
+            if idle == 5:  # on a busy machine, the replica delays requests with a timer
+                await until(lambda: not self.replica.requests.pending.count, "the replica is idle")
             now = (len(socket.written), len(self.replica.commands))
             idle, before = idle + 1 if now == before else 0, now
 
