@@ -243,7 +243,7 @@ async def test_isolation_fails_linearizable_queries_and_returns_stale_ones(serve
     (stale,) = await park(server, index, path="a?stale&")
     replica.stale_view = ReadView(False, 3000)
     replica.isolation.update(True)
-    assert b"X-Consul-KnownLeader: false" in await stale[0].readuntil(b"\r\n\r\n")
+    assert b"X-Consul-Knownleader: false" in await stale[0].readuntil(b"\r\n\r\n")
     assert server.admission_control.parked == replica.watches.count == 0
     await close([default, stale])
 
