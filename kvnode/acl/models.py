@@ -233,7 +233,7 @@ def put(value: Document) -> AclPut:
 def as_stored(token: Token, level: int) -> Token:
     """Return a token as a cluster at a feature level stores it.
 
-    A person's secret is never stored. Whoever read it could write under that person's name.
+    A person's secret is never stored. An administrator who read it could write under that person's name.
     """
     is_kept = level >= Feature.TOKEN_SECRETS.level and token.person is None
     return token if is_kept else token._replace(secret_id="")
