@@ -97,7 +97,8 @@ class RandomWrites:
             "PUT /v1/session/create": lambda: ("", self._session()),
             "PUT /v1/session/destroy/{id}": lambda: (known("session"), b""),
             "PUT /v1/txn": lambda: ("", [self._operation() for _ in range(rng.randint(1, 2))]),
-            "PUT /batch": lambda: ("", [self._batch_item()]),
+            "PUT /batch": lambda: ("", [self._batch_item() | self._some(TTL=self._duration())]),
+            "PUT /plan": lambda: ("", {"Writes": [self._batch_item()]}),
             "PUT /v1/catalog/register": lambda: ("", self._registration()),
             "PUT /v1/catalog/deregister": lambda: (
                 "",
@@ -206,7 +207,7 @@ class RandomWrites:
 
     def _batch_item(self) -> dict[str, Any]:
         item = {"Key": self._name("k/", 200), "Index": 0, "Value": "MQ=="}
-        return item | self._some(Flags=self._number(), TTL=self._duration())
+        return item | self._some(Flags=self._number())
 
     def _session(self) -> dict[str, Any]:
         return {"Name": self._text()} | self._some(

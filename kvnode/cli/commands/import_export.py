@@ -347,7 +347,7 @@ def import_(
         _warn_of_unmatched(plan)
         _check_names(key for key, _, new in plan.changes if new)
         _check_sizes(cluster, {key: len(new.value) for key, _, new in plan.changes if new})
-        _check_ttls(cluster, plan)
+        _check_ttls(cluster, plan, is_saved=bool(out))
         if prune:
             _warn_of_hidden_keys(cluster, prefix)
         if origin and not force:
@@ -493,14 +493,15 @@ def _warn_of_hidden_keys(cluster: ClusterAccess, prefix: str) -> None:
         print_message("ACLs may hide keys from the token, and --prune does not delete those")
 
 
-def _check_ttls(cluster: ClusterAccess, plan: Plan) -> None:
-    """Exit with 2 if the plan has keys with a TTL, and the target is Consul."""
+def _check_ttls(cluster: ClusterAccess, plan: Plan, *, is_saved: bool) -> None:
+    """Exit with 2 if the plan has keys with a TTL, and is to be saved or its target is Consul."""
     expiring = [key for key, _, new in plan.changes if new and new.ttl]
     if not expiring:
         return
-    if cluster.call(lambda kv: kv.requester.is_consul()):
+    if is_saved or cluster.call(lambda kv: kv.requester.is_consul()):
+        target = "a saved plan" if is_saved else "Consul"
         fail(
-            f"nothing was written: Consul cannot store the TTL of {counted_keys(len(expiring))}, such "
+            f"nothing was written: {target} cannot store the TTL of {counted_keys(len(expiring))}, such "
             f"as {expiring[0]!r}; pass --ttl-keys omit or --ttl-keys permanent",
             code=2,
         )

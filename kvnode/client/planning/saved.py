@@ -70,10 +70,7 @@ class SavedPlan:
     def of(cls, plan: Plan, basis: Basis, cluster: str, index: int) -> SavedPlan:
         """Convert a result of ``KvnodeClient.plan``, or raise ``BadPlan``."""
         if expiring := next((key for key, _, new in plan.changes if new and new.ttl), None):
-            raise BadPlan(
-                f"a saved plan cannot set a TTL, as for {expiring!r}; exclude such keys, or pass "
-                "--ttl-keys omit or --ttl-keys permanent to kvnode kv import"
-            )
+            raise BadPlan(f"a saved plan cannot set a TTL, as for {expiring!r}; exclude such keys")
         for name in (basis.prefix, *(change.key for change in plan.changes)):
             if name.encode(errors="replace").decode() != name:
                 raise BadPlan(f"a saved plan cannot have {name!r}, because it is not valid UTF-8")
@@ -177,8 +174,7 @@ class SavedPlan:
 def _verified_body(content: bytes) -> bytes:
     header = _HEADER.match(content)
     if not content or not content.startswith(_MAGIC[: len(content)]):
-        problem = "this is not a plan" if content else "the file is empty"
-        raise BadPlan(f"{problem}; kvnode kv import --out saves a plan")
+        raise BadPlan("this is not a plan" if content else "the file is empty, so it is not a plan")
     if b"\r\n" in content:
         raise BadPlan(
             "the plan's line endings were converted to CRLF; transfer it as a binary file"
