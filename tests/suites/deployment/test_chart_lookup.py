@@ -490,7 +490,13 @@ def test_release_with_acls_gets_a_token_for_applications_only_on_request(
         live = config_map("n-kvnode-acl", {}) | {"data": {file: data[file] for file in files}}
         monkeypatch.setitem(Handler.responses, f"{CONFIG_MAPS}/n-kvnode-acl", live)
     values = {"acl": {"enabled": True, "applicationToken": {"enabled": chosen}}}
-    assert ("n-kvnode-app-token" in json.dumps(upgraded("helm-4", api, "n", values))) is has_token
+    text = json.dumps(upgraded("helm-4", api, "n", values))
+    if chosen is False:  # the hook replaces the revoked secret, and nothing else may name it
+        assert '"KVNODE_REVOKED_SECRET", "value": "n-kvnode-app-token"' in text
+        assert text.count("n-kvnode-app-token") == 2, "the hook's variable and its permission"
+    else:
+        assert "KVNODE_REVOKED_SECRET" not in text
+        assert ("n-kvnode-app-token" in text) is has_token
     notes = output_of_upgrade(api, monkeypatch, ACL, values)
     assert "X-Consul-Token" in notes
     assert ("n-kvnode-app-token" in notes) is has_token
