@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
+from kvnode.cli.concurrency import map_concurrently
 from kvnode.client import KvnodeClient
 from kvnode.errors import BadRequest
 
@@ -16,12 +17,15 @@ def author_label(accessor: str, person: str, names: Mapping[str, str]) -> str:
 
 async def author_names(kv: KvnodeClient, accessors: Iterable[str]) -> dict[str, str]:
     """Return the descriptions of the tokens that exist and that the caller may read."""
+
+    async def read(accessor: str) -> None:
+        with suppress(BadRequest):
+            tokens.append(await kv.acl_get("token", accessor) or {})
+
     tokens = []
     with suppress(BadRequest):
         tokens.append(await kv.acl_self())
-    for accessor in set(accessors) - {token.get("AccessorID") for token in tokens}:
-        with suppress(BadRequest):
-            tokens.append(await kv.acl_get("token", accessor) or {})
+    await map_concurrently(read, set(accessors) - {token.get("AccessorID") for token in tokens})
     return {
         token["AccessorID"]: token["Description"] for token in tokens if token.get("Description")
     }

@@ -23,7 +23,6 @@ from kvnode.client.results import parse_object
 
 T = TypeVar("T")
 _METAVARS = {"--client-cert": "FILE", "--client-key": "FILE", "--auth-method": "NAME"}
-_POOL_ABOVE_REQUESTS = 50
 
 CommandTimeout = Annotated[
     float,
@@ -111,12 +110,6 @@ class ClusterAccess:
         """Exit if failover could apply the command to another node than the intended one."""
         if len(self.addresses) > 1:
             fail("this command acts on one node; select it with --http-addr", code=2)
-
-
-def expect_requests(kv: KvnodeClient, count: int) -> None:
-    """Reuse connections if that saves more time over ``count`` requests than importing aiohttp takes."""
-    if count > _POOL_ABOVE_REQUESTS:
-        kv.requester.use_pool()
 
 
 async def request_object(kv: KvnodeClient, path: str, method: str = "GET") -> dict[str, Any]:

@@ -5,22 +5,21 @@ The command does the matching, because a server that ignored a filter would sele
 
 from __future__ import annotations
 
-import asyncio
 import ipaddress
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from kvnode.cli.cluster.clients import fetch
-from kvnode.cli.connection import ClusterAccess, expect_requests
-from kvnode.cli.output import fail
+from kvnode.cli.concurrency import map_concurrently
+from kvnode.cli.connection import ClusterAccess
+from kvnode.cli.output import fail, print_message, progress
 from kvnode.client import KvnodeClient
-from kvnode.client.results import expecting
+from kvnode.client.results import expecting, parse_boolean
+from kvnode.client.routes import path_segment
 from kvnode.errors import BadRequest, KvnodeError, PermissionDenied
 from kvnode.net.addresses import canonical_ip
 
-_CONCURRENCY: Final = 16
 _LOCAL: Final = ("127.0.0.1", "::1")
 """These addresses mean another host on each node."""
 
@@ -113,39 +112,32 @@ def count_by_creator(sessions: Iterable[CreatedSession]) -> list[dict[str, Any]]
     ]
 
 
-@dataclass(slots=True)
-class Destruction:
-    """The outcome of destroying many sessions."""
-
-    destroyed: list[str] = field(default_factory=list)
-    skipped: list[str] = field(default_factory=list)
-    """The sessions that remain because they hold keys."""
-    error: KvnodeError | None = None
-    """The failure that stopped the work."""
+def counted(session_ids: Sequence[str]) -> str:
+    """Return a phrase such as ``2 sessions``."""
+    return f"{len(session_ids)} session{'' if len(session_ids) == 1 else 's'}"
 
 
 async def destroy_sessions(
     kv: KvnodeClient, session_ids: Sequence[str], *, with_keys: bool
-) -> Destruction:
-    """Destroy sessions whose creators are known, and stop at the first error.
+) -> set[str]:
+    """Destroy sessions, and return those that were not spared. At an error, report how many are gone.
 
-    A cluster that records creators also knows ``if-no-keys``, which spares a session that has acquired a key
-    since it was listed.
+    Without ``with_keys``, the server spares a session that has acquired a key since it was listed. Only a
+    cluster that records creators supports that.
     """
-    outcome = Destruction()
-    remaining = iter(session_ids)
+    destroyed: set[str] = set()
     query = [] if with_keys else [("if-no-keys", "")]
 
-    async def work() -> None:
-        while outcome.error is None and (session_id := next(remaining, None)):
-            try:
-                reply = await kv.requester.request(
-                    "PUT", f"/v1/session/destroy/{session_id}", query, safe=True
-                )
-                (outcome.destroyed if reply.json() else outcome.skipped).append(session_id)
-            except KvnodeError as error:
-                outcome.error = error
+    async def destroy(session_id: str) -> None:
+        path = f"/v1/session/destroy/{path_segment(session_id, 'session ID')}"
+        if parse_boolean((await kv.requester.request("PUT", path, query, safe=True)).body):
+            destroyed.add(session_id)
+        advance(1)
 
-    expect_requests(kv, len(session_ids))
-    await asyncio.gather(*[work() for _ in range(_CONCURRENCY)])
-    return outcome
+    try:
+        with progress("destroying", len(session_ids)) as advance:
+            await map_concurrently(destroy, session_ids)
+    except KvnodeError:
+        print_message(f"Stopped after destroying {len(destroyed)} of {counted(session_ids)}.")
+        raise
+    return destroyed

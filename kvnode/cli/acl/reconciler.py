@@ -22,7 +22,7 @@ from kvnode.cli.acl.objects import asking_before_lockout, id_of, replacing, warn
 from kvnode.cli.acl.restored import cluster_label, labeled, without_restored
 from kvnode.cli.acl.text import Item
 from kvnode.cli.cluster.quotas import FIELDS, Limits, limits_by_prefix, list_quotas, write_quota
-from kvnode.cli.connection import ClusterAccess, expect_requests
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import print_message
 from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
@@ -114,7 +114,6 @@ class Reconciler:
         for kind, wanted, _ in steps:
             if kind in ("policy", "templated-policy"):
                 warn_about_rules(kind, wanted)
-        expect_requests(self._kv, len(file.quotas) + len(steps) + len(obsolete))
         async for change in self._apply_quotas(file.quotas, dry_run=dry_run):
             yield change
         if dry_run:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import dataclasses
 import time
 from collections import Counter
@@ -13,7 +12,8 @@ import typer
 
 from kvnode.catalog.check_kinds import PROBED_TYPES
 from kvnode.cli.cluster.stability import COLUMNS, Stabilities, read_stability
-from kvnode.cli.connection import ClusterAccess, Stale, expect_requests
+from kvnode.cli.concurrency import map_concurrently
+from kvnode.cli.connection import ClusterAccess, Stale
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -30,7 +30,6 @@ from kvnode.client.upkeep import watching
 from kvnode.client.wording import token_lacks
 
 _STATUSES: Final = ("critical", "warning", "passing")
-_CONCURRENT_REQUESTS: Final = 8
 _OUTPUT_CHARACTERS: Final = 200
 
 
@@ -96,15 +95,12 @@ def health(
 async def _count(kv: KvnodeClient, consistency: Consistency) -> dict[str, Counter[str]]:
     """Count the visible instances of each service by status."""
     names = list(await kv.services(consistency=consistency))
-    expect_requests(kv, len(names))
-    slots = asyncio.Semaphore(_CONCURRENT_REQUESTS)
 
     async def count(name: str) -> Counter[str]:
-        async with slots:
-            found = await kv.instances(name, passing=False, consistency=consistency)
+        found = await kv.instances(name, passing=False, consistency=consistency)
         return Counter(instance.status for instance in found)
 
-    counts = dict(zip(names, await asyncio.gather(*map(count, names)), strict=True))
+    counts = dict(zip(names, await map_concurrently(count, names), strict=True))
     if names and not all(counts.values()) and not await kv.nodes(consistency=consistency):
         return {}
     return {name: count for name, count in counts.items() if count}

@@ -135,10 +135,13 @@ def deregister(
     targets.sort(key=lambda target: target[0] == "service")
 
     async def run(kv: KvnodeClient) -> None:
+        # The API reports success for an unknown ID, which would hide a command to the wrong node.
+        local = {
+            kind: set(map(str.lower, await request_object(kv, f"/v1/agent/{kind}s")))
+            for kind in dict(targets)
+        }
         for kind, target in targets:
-            # The API reports success for an unknown ID, which would hide a command to the wrong node.
-            local = await request_object(kv, f"/v1/agent/{kind}s")
-            if target.lower() in map(str.lower, local):
+            if target.lower() in local[kind]:
                 await kv.request("PUT", f"/v1/agent/{kind}/deregister/{path_segment(target, 'ID')}")
             elif target.lower() in await _ids_of_cluster(kv, kind):
                 await kv.catalog_deregister(_CLUSTER_NODE, **{f"{kind}_id": target})

@@ -28,6 +28,7 @@ from kvnode.cli.session_creators import (
     Creator,
     CreatorFilter,
     count_by_creator,
+    counted,
     destroy_sessions,
     read_creators,
 )
@@ -191,17 +192,12 @@ def _some(keys: list[str]) -> str:
 async def _destroy_all(kv: KvnodeClient, *, dry_run: bool) -> list[str]:
     session_ids = [session.session_id for session in await kv.sessions()]
     if not dry_run:
-        for session_id in session_ids:
-            await kv.destroy_session(session_id)
+        await destroy_sessions(kv, session_ids, with_keys=True)
     return session_ids
 
 
 def _verb(dry_run: bool) -> str:
     return "would destroy" if dry_run else "destroyed"
-
-
-def _counted(session_ids: Sequence[str]) -> str:
-    return f"{len(session_ids)} session{'' if len(session_ids) == 1 else 's'}"
 
 
 def _destroy_selected(
@@ -224,17 +220,12 @@ def _destroy_selected(
         show_users(cluster, selection.address)
     if session_ids and not dry_run:
         if selection.address:
-            question = f"Destroy {_counted(session_ids)} from {selection.address}?"
+            question = f"Destroy {counted(session_ids)} from {selection.address}?"
             confirm_address(cluster, selection.address, question, yes=yes)
-        outcome = cluster.call(lambda kv: destroy_sessions(kv, session_ids, with_keys=with_keys))
-        if outcome.error is not None:
-            print_message(
-                f"Stopped after destroying {len(outcome.destroyed)} of {_counted(session_ids)}."
-            )
-            raise outcome.error
-        session_ids = sorted(outcome.destroyed)
-        skipped += outcome.skipped
-    message = f"{_verb(dry_run)} {_counted(session_ids)}"
+        destroyed = cluster.call(lambda kv: destroy_sessions(kv, session_ids, with_keys=with_keys))
+        skipped += [each for each in session_ids if each not in destroyed]
+        session_ids = sorted(destroyed)
+    message = f"{_verb(dry_run)} {counted(session_ids)}"
     if skipped:
         message += f"; skipped {len(skipped)} that hold keys (--with-keys includes them)"
     if is_partial:

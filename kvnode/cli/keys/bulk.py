@@ -103,7 +103,6 @@ async def write_all(kv: KvnodeClient, items: Sequence[Item]) -> Written:
         return Written(effect, [index_of(reply)] if effect and sum(effect) > 1 else [])
     if len(items) > 1:
         print_message("too large for one transaction; writing in batches")
-    kv.requester.use_pool()
     with progress("importing", len(items)) as advance:
         writer = _BatchWriter(kv, items, advance)
         try:

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from contextlib import suppress
+from functools import partial
+from itertools import chain
 from typing import Final
 
+from kvnode.cli.concurrency import map_concurrently
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient
@@ -19,11 +22,14 @@ def check_old_items(
 ) -> None:
     """Exit with 2 if the store has items of these lists that are not among the imported names."""
 
+    async def keys_in(kv: KvnodeClient, folder: str) -> Sequence[str]:
+        with suppress(PermissionDenied):  # a token may write keys that it may not list
+            return await kv.keys(f"{prefix}{folder}/")
+        return ()
+
     async def find(kv: KvnodeClient) -> Sequence[str]:
-        stored: list[str] = []
-        for folder in sorted({path.partition("/")[0] for path in lists}):
-            with suppress(PermissionDenied):  # a token may write keys that it may not list
-                stored += await kv.keys(f"{prefix}{folder}/")
+        folders = sorted({path.partition("/")[0] for path in lists})
+        stored = chain.from_iterable(await map_concurrently(partial(keys_in, kv), folders))
         return [key for key in stored if _is_old_item(key.removeprefix(prefix), lists, names)]
 
     if lists and (old := cluster.call(find)):

@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID, READ_ONLY_ID
 from kvnode.catalog.definitions import with_single_port
-from kvnode.cli.connection import expect_requests
+from kvnode.cli.concurrency import map_concurrently
 from kvnode.cli.migration.inventory import (
     MARKER,
     ConsulInventory,
@@ -180,8 +180,8 @@ class _InventoryReader:
         for kind, (list_route, id_field, route) in _ACL_LISTS.items():
             items = await self.get(f"/v1/acl/{list_route}")
             if route:
-                expect_requests(self._kv, len(items))
-                items = [await self.get(f"/v1/acl/{route}/{quote(one[id_field])}") for one in items]
+                paths = [f"/v1/acl/{route}/{quote(one[id_field])}" for one in items]
+                items = await map_concurrently(self.get, paths)
             objects[kind] = items
             for item in items:
                 if (key := f"{kind}/{item[id_field]}") not in _BUILT_IN:
@@ -202,10 +202,9 @@ class _InventoryReader:
         inventory = self._inventory
         inventory.nodes = {node["Node"]: node for node in await self.get("/v1/catalog/nodes")}
         inventory.checks = list(await self.get("/v1/health/state/any"))
-        names = set(await self.get("/v1/catalog/services")) - {MEMBER_SERVICE}
-        expect_requests(self._kv, len(names))
-        for name in sorted(names):
-            entries = await self.get(f"/v1/health/service/{quote(name)}")
+        names = sorted(set(await self.get("/v1/catalog/services")) - {MEMBER_SERVICE})
+        paths = [f"/v1/health/service/{quote(name)}" for name in names]
+        for name, entries in zip(names, await map_concurrently(self.get, paths), strict=True):
             # The lookup ignores case, so it can also return the instances of another name.
             inventory.registrations += [
                 _registration(entry) for entry in entries if entry["Service"]["Service"] == name

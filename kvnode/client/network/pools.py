@@ -58,15 +58,15 @@ class Pools:
         """Return the pool that the running coroutine can use."""
         if not (runtime.is_blocking() or runtime.is_in_background()):
             return await self.of_loop()
-        if (pool := self._plain) is None:
-            pool = self._plain = self.new_plain(keep_alive=True)
-        return pool
+        return self.plain()
 
-    def new_plain(self, *, keep_alive: bool) -> PlainPool:
-        """Return a plain pool with the client's credentials."""
-        return PlainPool(
-            *self._settings, self._token, self.login, headers=self._headers, keep_alive=keep_alive
-        )
+    def plain(self) -> PlainPool:
+        """Return the pool that works with any event loop, and without one."""
+        if (pool := self._plain) is None:
+            pool = self._plain = PlainPool(
+                *self._settings, self._token, self.login, headers=self._headers, keep_alive=True
+            )
+        return pool
 
     async def of_loop(self) -> Connections:
         """Return the pool of the running event loop."""

@@ -21,7 +21,6 @@ from kvnode.client.failures import (
     reject_foreign_success,
 )
 from kvnode.client.network.destination import DefaultDestination, Destination
-from kvnode.client.network.plain import PlainPool
 from kvnode.client.network.pools import Pools, load_aiohttp
 from kvnode.client.network.stalls import NodeStalled, StallDetector
 from kvnode.client.network.transport import HttpTransport
@@ -78,6 +77,7 @@ class Requester:
         self._idempotent = idempotent
         self._detecting = runtime.OneAtATime()
         self._logs_retries = True
+        self._is_plain = False
         self._is_address_unverified = False
         """Whether a foreign response means a wrong address, not an outage, until the cluster responds."""
         self._is_outage_logged = False
@@ -117,7 +117,6 @@ class Requester:
         ]
         """One for each address, or none if there is no other address to fail over to."""
         self._pools = Pools(destination, self._tls, self.server_name, self.connect_timeout_s)
-        self._plain: PlainPool | None = None
 
     @property
     def ssl(self) -> SSLContext | bool:
@@ -154,22 +153,18 @@ class Requester:
         return probe.has_seen_kvnode
 
     def use_plain_sender(self) -> None:
-        """Send each request on a new connection without aiohttp, and do not log retries.
+        """Send requests without aiohttp, which is slow to import, and do not log retries.
 
-        This suits the command line, which sends few requests and reports failures itself. Its user may have
-        mistyped the address, so a foreign response is an outage only after the cluster has responded.
+        This suits the command line, which reports failures itself. Its user may have mistyped the address,
+        so a foreign response is an outage only after the cluster has responded.
         """
         self._is_address_unverified = True
         self._logs_retries = False
-        self._plain = self._pools.new_plain(keep_alive=False)
-
-    def use_pool(self) -> None:
-        """Switch to pooled connections, which undoes ``use_plain_sender``."""
-        self._plain = None
+        self._is_plain = True
 
     async def load(self) -> None:
         """Import aiohttp ahead of the first request, if that will need it."""
-        if self._plain is None:
+        if not self._is_plain:
             await load_aiohttp()
 
     async def open(self) -> HttpTransport:
@@ -380,7 +375,7 @@ class Requester:
             await self._pools.anonymous.send(request, timeout_s)
 
     async def _once(self, request: Outgoing, timeout_s: float) -> Reply:
-        sender = await self.open() if self._plain is None else self._plain
+        sender = self._pools.plain() if self._is_plain else await self.open()
         reply = await sender.send(request, timeout_s)
         if "X-Kvnode-Node" in reply.headers:
             self._is_kvnode = True
