@@ -74,6 +74,7 @@ class Members:
             tried=tried,
             wall_clock=wall_clock,
             write_first=self._bootstrap,
+            campaign=self._campaign,
         )
         self.rollback = RollbackDetector(node, book)
         self.yield_decision = YieldDecision(node)

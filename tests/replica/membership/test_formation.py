@@ -605,3 +605,12 @@ def test_node_that_is_storing_its_cluster_id_does_not_start_over() -> None:
     assert machine.record.cluster_id == "c"
     assert machine.fatal is None
     assert not machine.stored_identity.set_aside
+
+
+def test_lone_bootstrapper_leads_without_waiting_for_a_tick() -> None:
+    cluster = start(1)
+    (machine,) = cluster.machines
+    cluster.until(lambda: machine.replica.cluster_id)
+    joined_at = cluster.world.now
+    cluster.until(lambda: formed(cluster))
+    assert cluster.world.now - joined_at < machine.replica.settings.tick_s

@@ -85,6 +85,7 @@ class Formation:
         tried: Callable[[str, str], None],
         wall_clock: Callable[[], float],
         write_first: Callable[[list[Entry], Callable[[], None]], None],
+        campaign: Callable[[], None],
     ) -> None:
         """Store the dependencies. Nothing happens until ``start`` is called.
 
@@ -97,6 +98,7 @@ class Formation:
             tried: Receives each contacted address and its error message, which is empty on success.
             wall_clock: Returns the Unix time.
             write_first: Writes the first entries of a new cluster, then calls back.
+            campaign: Starts an election.
         """
         self._node = node
         self._book = book
@@ -106,6 +108,7 @@ class Formation:
         self._graph = JoinGraph(node, tried)
         self._wall_clock = wall_clock
         self._write_first = write_first
+        self._campaign = campaign
         self._busy = False
         self._adopting = False
         """The node's cluster is decided, and its id is being written to disk."""
@@ -318,7 +321,8 @@ class Formation:
         assert own_pledge(self._node) == pledge, "the pledge changed during the bootstrap"
         if not self._node.stopped:
             entries = first_entries(pledge.members, level, self._wall_clock())
-            self._write_first(entries, lambda: self._adopt(pledge.cluster_id))
+            is_alone = len(pledge.members) == 1
+            self._write_first(entries, partial(self._adopt, pledge.cluster_id, is_alone=is_alone))
 
     def serve_pledge(self, sender: Hello, text: str | None, done: Done[bool]) -> None:
         """Handle a request for this node's pledge. Responds with True only after the pledge is durable."""
@@ -394,19 +398,21 @@ class Formation:
         ):
             self._adopt(pledge.cluster_id)
 
-    def _adopt(self, cluster_id: str) -> None:
-        """Persist ``cluster_id`` as this node's cluster."""
+    def _adopt(self, cluster_id: str, *, is_alone: bool = False) -> None:
+        """Persist ``cluster_id`` as this node's cluster. A lone bootstrapper then campaigns."""
         if not self._adopting:
             self._adopting = True
-            self._save(cluster_id, "", lambda: self._adopted(cluster_id))
+            self._save(cluster_id, "", lambda: self._adopted(cluster_id, is_alone=is_alone))
 
-    def _adopted(self, cluster_id: str) -> None:
+    def _adopted(self, cluster_id: str, *, is_alone: bool) -> None:
         node = self._node
         node.transport.hello = node.transport.hello._replace(cluster_id=cluster_id)
         self._book.forget_other_clusters(cluster_id)
         node.life.handle(Trigger.BECOME_MEMBER)
         node.trace("cluster_joined", {"cluster": cluster_id, "term": node.raft.term})
         self._peers.refresh()
+        if is_alone:
+            self._campaign()
         node.wake()
 
     def _save(self, cluster_id: str, pledge: str, then: Callable[[], None]) -> None:
