@@ -431,9 +431,9 @@ async def _leader(addresses: Sequence[str], ca_file: str) -> str:
                 address, timeout_s=1.0, tls=tls, token="", patient=False
             ) as client:
                 with suppress(KvnodeError):
-                    await client.requester.request("GET", "/health/leader", safe=True)
+                    await client.requester.request("GET", "/health/leader", safe=True, retry=False)
                     return f"kvnode-{ordinal}"
-        await asyncio.sleep(0.1)
+        await asyncio.sleep(0.05)
 
 
 async def _probe(
