@@ -344,5 +344,5 @@ def _has_lost_sector(data: bytes, start: int, stop: int) -> bool:
 
 
 def _is_zero(data: bytes, start: int, stop: int | None = None) -> bool:
-    part = data[start:stop]
-    return part == bytes(len(part))  # one memcmp; ``any`` would loop in Python
+    length = len(range(len(data))[start:stop])
+    return data.startswith(bytes(length), start) or not length  # one memcmp, without a copy

@@ -1,1 +1,1 @@
-"""Logging, signal handling, the event loop and build information of the kvnode process."""
+"""Logging, signal handling, imports, the event loop and build information of the kvnode process."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import json
 import os
 import sys
@@ -12,6 +11,7 @@ from kvnode.cli.streams import write
 from kvnode.config import LoadedConfig, SettingError, load
 from kvnode.config.flag_help import flags_help
 from kvnode.config.invocation import Invocation
+from kvnode.process.imports import quick_imports
 
 _HELP = """\
 Usage: kvnode agent [FLAGS]
@@ -47,12 +47,9 @@ def run(argv: Sequence[str], program: str = "kvnode") -> int:
     except SettingError as error:
         sys.stderr.write(f"kvnode agent: {error}\n")
         return 2
-    # This import is slow, and not needed for --help. It creates almost no garbage, and is faster
-    # without the collector.
-    gc.disable()
-    from kvnode.agent import run_agent
-
-    gc.enable()
+    # This import is slow, and not needed for --help. structlog would use rich only for tracebacks.
+    with quick_imports("rich"):
+        from kvnode.agent import run_agent
 
     async def announce(*_: object) -> None:
         """Print the line for which Testcontainers and other test suites wait when they start Consul."""
