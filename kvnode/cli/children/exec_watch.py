@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import aclosing
 
 from kvnode.cli.children.user_command import Program
 from kvnode.cli.connection import ClusterAccess
@@ -54,8 +55,10 @@ def run_watched(
             fail(f"{command[0]}: {error.strerror}", code=127)
 
     async def run() -> int:
-        async with cluster.client(patient=False) as kv:
-            watcher = KeyWatcher(kv, lasting=True)
+        async with (
+            cluster.client(patient=False) as kv,
+            aclosing(KeyWatcher(kv, lasting=True)) as watcher,
+        ):
 
             async def current() -> dict[bytes, bytes]:
                 return variables({prefix: await watcher.items(prefix) for prefix in prefixes})

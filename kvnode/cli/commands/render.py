@@ -65,8 +65,8 @@ async def _render(
     async with (
         cluster.client(patient=not watch) as kv,
         aclosing(ReloadCommand(command, path(output))) as reload,
+        aclosing(KeyWatcher(kv, lasting=watch)) as watcher,
     ):
-        watcher = KeyWatcher(kv, lasting=watch)
         if watch:
             watcher.wake_on_sighup()
         while True:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import aclosing
 from pathlib import Path
 from typing import Annotated
 
@@ -79,8 +80,10 @@ def _as_prefix(prefix: str) -> str:
 
 
 async def _mirror(cluster: ClusterAccess, prefix: str, folder: Path, *, once: bool) -> None:
-    async with cluster.client(patient=once) as kv:
-        watcher = KeyWatcher(kv, lasting=not once)
+    async with (
+        cluster.client(patient=once) as kv,
+        aclosing(KeyWatcher(kv, lasting=not once)) as watcher,
+    ):
         if not once:
             watcher.wake_on_sighup()
         while True:

@@ -5,20 +5,24 @@ from __future__ import annotations
 import asyncio
 import signal
 import sys
+import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kvnode.cli.output import print_message
 from kvnode.cli.watching.prefixes import narrow_to_folder, relative_items, resolve_prefix
 from kvnode.client import KvnodeClient
 from kvnode.client.catalog_results import parse_instances
+from kvnode.client.concurrency import runtime
 from kvnode.client.origin import number_in
 from kvnode.client.results import parse_pairs
 from kvnode.client.routes import blocking_query, kv_path, make_query, path_segment
 from kvnode.errors import KvnodeError, NotNow, PermissionDenied
 from kvnode.formats import Item
 from kvnode.net.backoff import Backoff
-from kvnode.scheduling.tasks import racing
+from kvnode.scheduling.tasks import cancel_all, running
 
 T = TypeVar("T")
 
@@ -87,6 +91,9 @@ Target = WatchTarget | ServiceTarget
 class KeyWatcher:
     """Watches targets and caches their last state, which stays available while the cluster is unreachable.
 
+    Each target has one blocking query, which lasts until ``aclose``. Reads see their results only after
+    ``changed`` has returned. Between its calls, another thread may read in a ``CancelScope``.
+
     Args:
         kv: The client.
         lasting: Retry an unavailable cluster indefinitely instead of raising the error.
@@ -98,9 +105,14 @@ class KeyWatcher:
         self._known: dict[Target, _State] = {}
         self._prefixes: dict[str, tuple[WatchTarget, str]] = {}
         """The target and the literal prefix for each prefix as the user gave it. A folder stays a folder."""
+        self._followers: dict[Target, asyncio.Task[None]] = {}
+        self._unreported: dict[Target, _State] = {}
+        self._arrival = asyncio.Event()
         self._hangup = asyncio.Event()
         self._backoff = Backoff(0.2, 5.0)
-        self._is_available = True
+        self._retry_at = 0.0
+        self._failing: set[object] = set()
+        """The requests whose latest attempt has failed."""
         self._is_watching = False
         """True once the caller has a state to keep. From then on a denied read is retried too."""
 
@@ -113,11 +125,6 @@ class KeyWatcher:
         """Make SIGHUP count as a change, instead of terminating the process."""
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._hangup.set)
 
-    def known(self, target: Target) -> Sequence[Any] | None:
-        """Return the cached results, or None if the target has not been read yet."""
-        state = self._known.get(target)
-        return None if state is None else state.results
-
     async def read(self, target: Target) -> Sequence[Any]:
         """Return the cached results, reading them first if necessary.
 
@@ -125,12 +132,8 @@ class KeyWatcher:
             KvnodeError: The first read failed.
         """
         if target not in self._known:
-            self._known[target] = await self._retrying(lambda: self._fetch(target))
+            self._known[target] = await self._retrying(partial(target.fetch, self._kv, None, 0))
         return self._known[target].results
-
-    def known_items(self, prefix: str) -> list[Item] | None:
-        """Return the cached result of ``items``, or None if the prefix has not been read yet."""
-        return self._select(prefix) if prefix in self._prefixes else None
 
     async def items(self, prefix: str, *, prefer_folder: bool = False) -> list[Item]:
         """Like ``read``, but select and name the keys of a prefix by the rule in ``prefixes.py``."""
@@ -141,22 +144,10 @@ class KeyWatcher:
             target = WatchTarget(literal, is_prefix=True)
             await self.read(target)
             self._prefixes[prefix] = target, literal
-        return self._select(prefix)
-
-    def _select(self, prefix: str) -> list[Item]:
         target, literal = self._prefixes[prefix]
         pairs = self._known[target].results
         self._prefixes[prefix] = target, narrow_to_folder(literal, pairs)
         return relative_items(literal, pairs)
-
-    async def _retrying(self, request: Callable[[], Awaitable[T]]) -> T:
-        while True:
-            try:
-                return await request()
-            except (NotNow, PermissionDenied) as error:
-                if not (self._lasting if isinstance(error, NotNow) else self._is_watching):
-                    raise
-                await self._pause(error)
 
     async def changed(self) -> None:
         """Wait until a watched value or instance changes, or one is added or deleted.
@@ -164,46 +155,73 @@ class KeyWatcher:
         A burst of changes is coalesced. Errors are retried indefinitely.
         """
         self._is_watching = True
-        async with racing(self._settled(), self._hangup.wait()) as (settled, _):
-            self._hangup.clear()
-            if settled.done():
-                settled.result()
+        for target in self._known.keys() - self._followers.keys():
+            self._followers[target] = asyncio.create_task(self._follow(target))
+        async with running(self._settled(), self._hangup.wait()) as waits:
+            tasks = [*waits, *self._followers.values()]
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in done:
+            task.result()  # a follower ends only with an unexpected error
+        self._hangup.clear()
+        self._known |= self._unreported
+        self._unreported.clear()
+
+    async def aclose(self) -> None:
+        """End the blocking queries."""
+        await cancel_all(self._followers.values())
 
     async def _settled(self) -> None:
-        loop = asyncio.get_running_loop()
-        while not await self._is_different(WAIT_S):
-            pass
-        latest = loop.time() + SETTLE_MAX_S
-        while await self._is_different(SETTLE_S) and loop.time() < latest:
-            pass
+        while not self._unreported:
+            await self._next_arrival()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SETTLE_MAX_S):
+                while True:
+                    async with asyncio.timeout(SETTLE_S):
+                        await self._next_arrival()
 
-    async def _is_different(self, wait_s: float) -> bool:
-        """Wait for up to about ``wait_s``, and return whether a watched value changed."""
-        if not self._known:
-            await asyncio.sleep(wait_s)
-            return False
-        reads = {t: self._fetch(t, state.at, wait_s) for t, state in self._known.items()}
-        is_different = False
-        async with racing(*reads.values()) as tasks:
+    async def _next_arrival(self) -> None:
+        self._arrival.clear()
+        await self._arrival.wait()
+
+    async def _follow(self, target: Target) -> None:
+        state = self._known[target]
+        while True:
             try:
-                for target, task in zip(reads, tasks, strict=True):
-                    if task.done():
-                        is_different |= task.result().content != self._known[target].content
-                        self._known[target] = task.result()
+                # With index 0 the server would not wait.
+                latest = await target.fetch(self._kv, max(1, state.at), WAIT_S)
             except KvnodeError as error:
-                await self._pause(error)
-        return is_different
+                await self._pause(target, error)
+                continue
+            self._note_success(target)
+            if latest.content != state.content:
+                self._unreported[target] = latest
+                self._arrival.set()
+            state = latest
 
-    async def _fetch(self, target: Target, index: int | None = None, wait_s: float = 0) -> _State:
-        state = await target.fetch(self._kv, index, wait_s)
-        if not self._is_available:
+    async def _retrying(self, request: Callable[[], Awaitable[T]]) -> T:
+        while True:
+            try:
+                result = await request()
+            except (NotNow, PermissionDenied) as error:
+                if not (self._lasting if isinstance(error, NotNow) else self._is_watching):
+                    raise
+                await self._pause(request, error)
+            else:
+                self._note_success(request)
+                return result
+
+    def _note_success(self, request: object) -> None:
+        if self._failing == {request}:
             print_message("the cluster is available again")
-        self._is_available = True
-        self._backoff.reset()
-        return state._replace(at=max(1, state.at))  # with index 0 the server would not wait
+            self._backoff.reset()
+        self._failing.discard(request)
 
-    async def _pause(self, error: KvnodeError) -> None:
-        if self._is_available:
+    async def _pause(self, request: object, error: KvnodeError) -> None:
+        """Wait for the next retry. All requests share its time, so that they catch up in one burst."""
+        if not self._failing:
             print_message(f"kvnode: {error}; retrying and keeping the last state")
-        self._is_available = False
-        await asyncio.sleep(self._backoff.next())
+        self._failing.add(request)
+        now = time.monotonic()
+        if self._retry_at <= now:
+            self._retry_at = now + self._backoff.next()
+        await runtime.sleep(self._retry_at - now)

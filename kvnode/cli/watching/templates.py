@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import json
 import os
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
 import jinja2
 
 from kvnode.cli.watching.key_watcher import KeyWatcher, ServiceTarget, WatchTarget
+from kvnode.client.concurrency import runtime
+from kvnode.client.concurrency.background import call_in_thread
+from kvnode.client.concurrency.scope import CancelScope
 from kvnode.text.decoding import decode_text
 
 _NO_DEFAULT: Final = object()
@@ -25,23 +29,26 @@ async def render_template(template: Path, watcher: KeyWatcher) -> str:
         ValueError: The template is invalid, or uses a key or variable that does not exist.
         OSError: A template cannot be read.
     """
-    functions = _Functions(watcher)
+    scope = CancelScope()
+    functions = _Functions(watcher, scope)
     environment = _environment(template)
     environment.filters["from_json"] = _from_json
     # Unlike the variables of one rendering, globals are visible in imported macros.
     environment.globals.update(
         key=functions.key, keys=functions.keys, service=functions.service, env=dict(os.environ)
     )
-    while True:
-        try:
-            return _render_once(template, environment)
-        except _Unread as unread:
-            await unread.read()
+    # A thread waits for the reads, because in Jinja2's async mode ``sort`` fails after ``map``.
+    try:
+        return await runtime.result(call_in_thread(lambda: _render(template, environment)))
+    finally:
+        scope.cancel()
 
 
-def _render_once(template: Path, environment: jinja2.Environment) -> str:
+def _render(template: Path, environment: jinja2.Environment) -> str:
     try:
         return environment.get_template(template.name).render()
+    except asyncio.CancelledError:
+        return ""  # the caller no longer waits, and the thread would print the exception
     except jinja2.TemplateSyntaxError as error:
         raise ValueError(
             f"{error.name or template}, line {error.lineno}: {error.message}"
@@ -55,27 +62,17 @@ def _render_once(template: Path, environment: jinja2.Environment) -> str:
         raise ValueError(f"{template}: {type(error).__name__}: {error}") from error
 
 
-class _Unread(Exception):
-    """The template needs data that was not read yet. Rendering starts over once it has been."""
-
-    def __init__(self, read: Callable[[], Awaitable[Any]]) -> None:
-        super().__init__()
-        self.read = read
-
-
 class _Functions:
     """The functions that templates can call."""
 
-    def __init__(self, watcher: KeyWatcher) -> None:
+    def __init__(self, watcher: KeyWatcher, scope: CancelScope) -> None:
         self._watcher = watcher
+        self._scope = scope
 
     def key(self, name: str, default: Any = _NO_DEFAULT) -> Any:
         """Return the value of a key."""
         target = WatchTarget(str(name), is_prefix=False)  # str() raises for an undefined variable
-        found = self._watcher.known(target)
-        if found is None:
-            raise _Unread(lambda: self._watcher.read(target))
-        if found:
+        if found := self._scope.run(self._watcher.read(target)):
             return _decoded(name, found[0].value)
         if default is _NO_DEFAULT:
             raise ValueError(f"no such key: {name}")
@@ -84,9 +81,7 @@ class _Functions:
     def keys(self, prefix: str) -> dict[str, str]:
         """Map the keys under a prefix, without the prefix, to their values."""
         prefix = str(prefix)
-        items = self._watcher.known_items(prefix)
-        if items is None:
-            raise _Unread(lambda: self._watcher.items(prefix))
+        items = self._scope.run(self._watcher.items(prefix))
         return {item.key: _decoded(prefix + item.key, item.value) for item in items}
 
     def service(self, name: str, tag: str | None = None, passing: bool = True) -> list[Any]:
@@ -99,10 +94,7 @@ class _Functions:
         if tag is None:
             tag, _, name = name.rpartition(".")
         target = ServiceTarget(name, tag, bool(passing))
-        found = self._watcher.known(target)
-        if found is None:
-            raise _Unread(lambda: self._watcher.read(target))
-        return list(found)
+        return list(self._scope.run(self._watcher.read(target)))
 
 
 def _decoded(key: str, value: bytes) -> str:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import signal
+from contextlib import aclosing
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -22,6 +24,7 @@ from tests.cli.shared_nodes import Run
             "{% set c = keys('t/') %}{{ c.values | d(0) }}{{ c['keys'] | d(1) }}{{ c.get('a', 2) }}",
             "012",
         ),
+        ("{{ keys('t/') | map('upper') | sort | first }}", "ITEMS"),
         ("{{ key(404, 'none') }}", "none"),
         ("{% import 'macros' as m %}{{ m.show() }}", "5"),
         ("a{% include 'none' ignore missing %}b", "ab"),
@@ -43,8 +46,10 @@ async def test_service_changes_and_sighup_wake_the_watcher(
         "{% for s in service('v2.tpl') %}{{ s.address }}:{{ s.port }}{% endfor %}"
         "/{{ service('tpl', passing=false) | length }}/{{ service('tpl', tag='v1') | length }}"
     )
-    async with KvnodeClient(cluster_of_one) as kv:
-        watcher = key_watcher.KeyWatcher(kv, lasting=True)
+    async with (
+        KvnodeClient(cluster_of_one) as kv,
+        aclosing(key_watcher.KeyWatcher(kv, lasting=True)) as watcher,
+    ):
         await kv.register_service("tpl", address="a", port=80, tags=["v2"], checks=[{"TTL": "1h"}])
         try:
             assert await render_template(template, watcher) == "/1/0"
@@ -57,3 +62,27 @@ async def test_service_changes_and_sighup_wake_the_watcher(
         finally:
             asyncio.get_running_loop().remove_signal_handler(signal.SIGHUP)
             await kv.deregister_service("tpl")
+
+
+async def test_template_runs_once_and_a_change_costs_one_query(
+    cluster_of_one: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(key_watcher, "SETTLE_S", 0.01)
+    template = tmp_path / "a.j2"
+    template.write_text("{% for n in range(20) %}{{ key('many/%d' % n) }}{% endfor %}")
+    async with (
+        KvnodeClient(cluster_of_one) as writer,
+        KvnodeClient(cluster_of_one) as kv,
+        aclosing(key_watcher.KeyWatcher(kv, lasting=True)) as watcher,
+    ):
+        for number in range(20):
+            await writer.put(f"many/{number}", ".")
+        monkeypatch.setattr(watcher, "read", read := mock.Mock(wraps=watcher.read))
+        monkeypatch.setattr(kv.requester, "request", sent := mock.Mock(wraps=kv.requester.request))
+        assert await render_template(template, watcher) == "." * 20
+        assert (read.call_count, sent.call_count) == (20, 20)
+        for changes, value in enumerate("abc", 1):
+            await writer.put("many/0", value)
+            await watcher.changed()
+            assert await render_template(template, watcher) == value + "." * 19
+            assert sent.call_count == 20 + 20 + changes

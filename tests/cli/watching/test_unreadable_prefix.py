@@ -7,6 +7,7 @@ import json
 import sys
 import urllib.request
 from collections.abc import Iterator
+from contextlib import aclosing
 from pathlib import Path
 
 import pytest
@@ -131,8 +132,10 @@ async def test_running_watcher_waits_for_a_prefix_that_it_needs_later(
     monkeypatch.setattr(
         key_watcher, "print_message", lambda _: put(address, f"acl/policy/{policy['ID']}", wider)
     )
-    async with KvnodeClient(address, token=secret) as client:
-        follower = KeyWatcher(client, lasting=True)
+    async with (
+        KvnodeClient(address, token=secret) as client,
+        aclosing(KeyWatcher(client, lasting=True)) as follower,
+    ):
         await follower.read(WatchTarget("app/", is_prefix=True))
         put(address, "kv/app/more", 1)
         await follower.changed()
