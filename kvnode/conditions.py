@@ -34,10 +34,13 @@ class Condition(NamedTuple):
     remedy: str
     is_public: bool
     urgency: int
+    stores_writes: bool = False
 
     def with_message(self, message: str) -> ActiveCondition:
         """Return the report that this condition holds."""
-        return ActiveCondition(self.code, self.severity.value, message)
+        return ActiveCondition(
+            self.code, self.severity.value, message, self.remedy, self.stores_writes
+        )
 
 
 class ActiveCondition(NamedTuple):
@@ -46,16 +49,22 @@ class ActiveCondition(NamedTuple):
     code: str
     severity: str
     message: str
+    remedy: str = ""
+    """Empty if the peer runs 0.9.0 or earlier, which sends neither this field nor the next."""
+    stores_writes: bool = False
 
     @property
     def is_warning(self) -> bool:
         """Whether the cluster is healthy despite the condition."""
         return self.severity == Severity.WARNING
 
-    @property
-    def remedy(self) -> str:
-        """The declared remedy, or a general one for a condition of a later version."""
-        return DECLARED[self.code].remedy if self.code in DECLARED else READ_THE_LOG
+    def completed(self) -> ActiveCondition:
+        """Add the fields that an earlier version has omitted, from this version's declaration."""
+        if self.remedy:
+            return self
+        if self.code in DECLARED:
+            return DECLARED[self.code].with_message(self.message)._replace(severity=self.severity)
+        return self._replace(remedy=READ_THE_LOG, stores_writes=self.is_warning)
 
 
 DECLARED: Final[dict[str, Condition]] = {}
@@ -70,6 +79,7 @@ def declare(
     remedy: str,
     is_public: bool = False,
     urgency: int = 0,
+    stores_writes: bool | None = None,
 ) -> Condition:
     """Declare a condition, at the top level of a module.
 
@@ -81,8 +91,12 @@ def declare(
         is_public: Whether the readiness report, which needs no token, may show the message. Otherwise it
             needs ``operator:read``.
         urgency: Conditions with a higher number are listed first.
+        stores_writes: Whether a voter with this condition is known to acknowledge writes, so that it counts
+            toward the number of voters that may fail. By default, that holds only for a warning.
     """
-    condition = Condition(code, severity, meaning, remedy, is_public, urgency)
+    if stores_writes is None:
+        stores_writes = severity is Severity.WARNING
+    condition = Condition(code, severity, meaning, remedy, is_public, urgency, stores_writes)
     known = DECLARED.setdefault(code, condition)
     assert known == condition, f"two conditions have the code {code}"
     return condition

@@ -1,6 +1,6 @@
 """Takes type hints apart, for the code that builds validators from them.
 
-``store.encoding.validation`` checks commands, and ``replica.methods`` parses the payloads of peer calls. Both
+``store.encoding.validation`` checks commands, and ``net.payloads`` parses the payloads of peer calls. Both
 call ``shape_of`` once for each hint and build a function for the result, so requests traverse no hints.
 """
 

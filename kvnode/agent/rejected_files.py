@@ -21,6 +21,7 @@ RELOAD_REFUSED: Final = declare(
     remedy="Correct the file before the node restarts. A certificate or secret is reloaded within seconds. "
     "After a change to the configuration, run kvnode reload on that node.",
     urgency=-5,
+    stores_writes=True,
 )
 _QUOTED: Final = re.compile(r"""(?<!\w)(['"])(?:\\.|(?!\1).)*\1|(?<=or \{ after ).+(?=: line )""")
 """A value as ``repr`` quotes it, or the word after which the HCL parser stopped."""

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
+from kvnode.net.documents.nodes import CountedFinding
 from kvnode.scheduling.expiring import ExpiringMap
 
 LIFETIME_S: Final = 600.0
@@ -65,10 +66,10 @@ class Findings:
             _LOG.warning("client_misconfigured", kind=finding.kind, finding=finding.message())
         recent.put(finding, (finding, count + 1), lifetime_s)
 
-    def report(self) -> list[list[object]]:
+    def report(self) -> tuple[CountedFinding, ...]:
         """Return the count and the fields of each current finding, as peers receive them."""
-        return [
-            [count, *finding]
+        return tuple(
+            CountedFinding(count, *finding)
             for recent in self._by_kind.values()
             for finding, count in recent.values()
-        ]
+        )

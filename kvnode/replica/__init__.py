@@ -22,7 +22,7 @@ Modules:
 - ``long_reads``: limits the disk space that slow readers retain.
 - ``wall_clock``, ``known_time``: the time of day. Every node compares it with the voters' (RC-83).
 - ``watches``: change notifications. ``isolation``, ``last_contact``: loss of contact with the leader.
-- ``lease``: lease-based reads. ``status``, ``pods``: the status of this node and of its peers.
+- ``lease``: lease-based reads. ``status``, ``node_query``: the status of this node and of its peers.
 - ``requests``: accepting, queueing, forwarding and completing requests.
 - ``membership``: bootstrap, joining, promotion, removal, scaling, shutdown and peer addresses.
 - ``clocks``: expiry of sessions, checks and keys; lock-delays; the health of members.
@@ -53,7 +53,6 @@ Invariants:
 from kvnode.replica.facade import (
     Consistency,
     MemberStatus,
-    PodStatus,
     ReadView,
     ReplicaFacade,
     Status,
@@ -64,7 +63,6 @@ from kvnode.replica.settings import ReplicaSettings
 __all__ = [
     "Consistency",
     "MemberStatus",
-    "PodStatus",
     "ReadView",
     "Replica",
     "ReplicaFacade",

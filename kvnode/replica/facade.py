@@ -11,9 +11,9 @@ from enum import Enum
 from typing import Any, Final, NamedTuple, Protocol
 
 from kvnode.catalog.check_changes import CheckChanges
-from kvnode.catalog.findings import Finding
 from kvnode.catalog.removals import RecentRemovals
-from kvnode.conditions import ActiveCondition, Conditions
+from kvnode.conditions import Conditions
+from kvnode.net.documents.nodes import NodeStatus
 from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId, Role, Term
 from kvnode.replica.application_log import ApplicationLog
@@ -181,72 +181,8 @@ class ClusterHealth(NamedTuple):
     servers: tuple[ServerHealth, ...]
 
 
-class PodStatus(NamedTuple):
-    """One row of ``GET /pods``."""
-
-    address: str
-    """The ``host:port`` of the peer port that was queried."""
-    reachable: bool
-    error: str
-    name: str
-    node_id: str
-    cluster_id: str
-    role: str
-    term: int
-    applied_index: int
-    lag: int
-    """The number of entries by which this pod trails the most advanced pod, as of its report."""
-    keys: int
-    digest_index: int
-    """The newest index that every reachable pod has applied, or 0 if ``digest`` is empty."""
-    digest: str
-    """The digest of the data at ``digest_index`` as 32 hex digits, equal for equal data. Empty if
-    unknown.
-    """
-    version: str = ""
-    """The kvnode version."""
-    level: int = 0
-    """The highest feature level that the pod supports (``kvnode.feature_levels``)."""
-    membership: str = ""
-    """``voter``, ``learner`` or ``read-replica``; empty if the pod is not a member."""
-    voters: int = 0
-    """The number of voters in the cluster."""
-    problem: str = ""
-    """The pod's description of a problem. This field and the following ones are the pod's own report."""
-    free_bytes: int = 0
-    volume_bytes: int = 0
-    """The size of the data volume, or 0 if it and ``free_bytes`` are unknown."""
-    reads: int = 0
-    """The number of clients' reads since the pod started. ``writes`` and ``errors`` count likewise."""
-    writes: int = 0
-    errors: int = 0
-    latency: tuple[tuple[float, int], ...] = ()
-    """A histogram of those requests: the upper bound of each bucket in seconds, and its count."""
-    warning: str = ""
-    """Something that needs attention although the pod works, such as a certificate that expires."""
-    contact: str = ""
-    """Raft's view of a member, which holds even if the query failed: ``active`` or ``silent`` if the leader
-    has or has not heard from it within an election timeout. Without a response from a leader, it is
-    ``connected`` for an unreachable member to which an earlier connection is still open, or else empty.
-    """
-    findings: tuple[tuple[Finding, int], ...] = ()
-    """The pod's findings with their counts. They are not filtered by ACLs, so no client may receive them."""
-    conditions: tuple[ActiveCondition, ...] = ()
-    """The conditions that hold on the pod."""
-    build: str = ""
-    """The ID of the pod's image build. Empty outside an image."""
-    disconnected: tuple[str, ...] | None = None
-    """The IDs of the voters to which the pod has no open connection. None if unknown, as before 0.9.0."""
-    last_backup: float | None = None
-    """The Unix time of the cluster's last backup, or 0 if there was none. None if unknown."""
-    acl_mode: str = ""
-    """See ``Hello.acl_mode``. Clients do not receive this field or ``settings``."""
-    settings: tuple[tuple[str, str], ...] = ()
-    """The names and values of the settings on which all servers must agree. Empty before 0.9.0."""
-
-
-class PodValue(NamedTuple):
-    """The value of a key in one pod's local copy of the data."""
+class NodeValue(NamedTuple):
+    """The value of a key in one node's local copy of the data."""
 
     address: str
     """The ``host:port`` of the peer port that was queried."""
@@ -399,14 +335,14 @@ class ReplicaFacade(Protocol):
         """Return this node's current status. Cheap, and never blocks."""
         ...
 
-    def pods(self, addresses: tuple[str, ...], done: Done[list[PodStatus]]) -> None:
+    def query_nodes(self, addresses: tuple[str, ...], done: Done[list[NodeStatus]]) -> None:
         """Query the status of the given addresses and of all known members. Takes at most 2 s."""
         ...
 
-    def pod_values(
-        self, key: bytes, addresses: tuple[str, ...], done: Done[list[PodValue]]
+    def query_values(
+        self, key: bytes, addresses: tuple[str, ...], done: Done[list[NodeValue]]
     ) -> None:
-        """Query the local value of a key on each node that ``pods`` finds. Takes at most 3 s."""
+        """Query the local value of a key on each node that ``query_nodes`` finds. Takes at most 3 s."""
         ...
 
     def remove_member(

@@ -22,21 +22,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
-from types import NoneType
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar, cast
 
 from kvnode.errors import RemoteProtocolError
 from kvnode.features import Feature
+from kvnode.net.payloads import MALFORMED, Decoded, Parser, parser_of
 from kvnode.ports import Done, Hello
-from kvnode.type_shapes import (
-    Alternatives,
-    Constrained,
-    Leaf,
-    Named,
-    Positional,
-    Repeated,
-    shape_of,
-)
+from kvnode.type_shapes import Positional, Repeated
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -50,9 +42,6 @@ Handler = Callable[[Hello, Request, Done[Response]], None]
 """Takes the sender, the parsed payload and a callback, which it calls exactly once, now or later. To build a
 large response in slices, pass the callback a generator that returns it.
 """
-Parser = Callable[[Any], Any]
-"""Returns the parsed value, or ``MALFORMED``."""
-MALFORMED: Final = object()
 
 
 class Audience(Enum):
@@ -84,8 +73,8 @@ class PeerMethod(Generic[Request, Response]):
         self.name = name
         self.audience = audience
         self.level = feature.level if feature else 0
-        self.parse_request: Parser = _parser(request)
-        self._response_parser = _parser(response)
+        self.parse_request: Parser = parser_of(request)
+        self._response_parser = parser_of(response)
         METHODS[name] = self
 
     def parse_response(self, value: object) -> Response:
@@ -121,87 +110,12 @@ def unchecked(_kind: TypeForm[_T]) -> TypeForm[_T]:
     return cast("TypeForm[_T]", object)
 
 
-class _Decoded(NamedTuple):
-    decode: Parser
-
-
 def decoded_by(decode: Callable[[Any], _T]) -> TypeForm[_T]:
     """Return the type of a response that has its own decoder, which raises ``RemoteProtocolError``."""
-    return cast("TypeForm[_T]", _Decoded(decode))
+    return cast("TypeForm[_T]", Decoded(decode))
 
 
-def _parser(hint: Any) -> Parser:
-    match shape := shape_of(hint):
-        case Leaf(kind):
-            return _leaf_parser(kind)
-        case Constrained(inner, is_valid):
-            plain = _parser(inner)
-            return lambda v: MALFORMED if (p := plain(v)) is MALFORMED or not is_valid(p) else p
-        case Alternatives(hints):
-            parsers = [_parser(each) for each in hints]
-            return lambda v: next(
-                (p for parse in parsers if (p := parse(v)) is not MALFORMED), MALFORMED
-            )
-        case Repeated():
-            return _array_parser(shape)
-        case Positional(hints):
-            return _tuple_parser(hints)
-        case Named(kind, hints):
-            return _record_parser(kind, hints)
-
-
-def _leaf_parser(kind: Any) -> Parser:
-    if kind in (None, NoneType):
-        return lambda _value: None
-    if kind is object:
-        return lambda value: value
-    if isinstance(kind, _Decoded):
-        return kind.decode
-    return lambda value: value if type(value) is kind else MALFORMED
-
-
-def _array_parser(array: Repeated) -> Parser:
-    item = _parser(array.hint)
-
-    def parse(value: Any) -> Any:
-        if (
-            not isinstance(value, list | tuple)
-            or not array.count_min <= len(value) <= array.count_max
-        ):
-            return MALFORMED
-        return tuple(value) if array.hint is object else _whole(tuple(map(item, value)))
-
-    return parse
-
-
-def _tuple_parser(hints: tuple[Any, ...]) -> Parser:
-    items = [_parser(hint) for hint in hints]
-
-    def parse(value: Any) -> Any:
-        if not isinstance(value, list | tuple) or len(value) != len(items):
-            return MALFORMED
-        return _whole(tuple([item(each) for item, each in zip(items, value, strict=True)]))
-
-    return parse
-
-
-def _record_parser(kind: Any, hints: tuple[Any, ...]) -> Parser:
-    fields = [_parser(hint) for hint in hints]
-    required = len(fields) - len(kind._field_defaults)
-
-    def parse(value: Any) -> Any:
-        if not isinstance(value, list | tuple) or len(value) < required:
-            return MALFORMED
-        return _whole(kind(*[field(each) for field, each in zip(fields, value, strict=False)]))
-
-    return parse
-
-
-def _whole(items: tuple[Any, ...]) -> Any:
-    return MALFORMED if MALFORMED in items else items
-
-
-class PodSummary(NamedTuple):
+class NodeSummary(NamedTuple):
     """A node's response to ``pod``."""
 
     role: str
@@ -210,5 +124,5 @@ class PodSummary(NamedTuple):
     keys: int
 
 
-POD: Final = PeerMethod("pod", Audience.OTHER_CLUSTERS, None, PodSummary | None)
-"""Its handler is in ``pods``, which ``membership`` calls but cannot import."""
+POD: Final = PeerMethod("pod", Audience.OTHER_CLUSTERS, None, NodeSummary | None)
+"""Its handler is in ``node_query``, which ``membership`` calls but cannot import."""

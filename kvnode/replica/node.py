@@ -19,6 +19,7 @@ from kvnode.errors import (
     Removed,
 )
 from kvnode.feature_levels import LEVEL_FLOOR
+from kvnode.net.documents.nodes import NodeStatus
 from kvnode.ports import LogBase
 from kvnode.raft import RaftConfig, RawNode
 from kvnode.raft.types import ZERO, Entry, HardState, Index, Member, Membership, NodeId, Role
@@ -99,8 +100,8 @@ class NodeContext:
         """Whether the volume is too full for any log entry, or replication is paused (RC-70)."""
         self.corruption = ""
         """The corruption that the scrubber has found in this node's files (RC-82), or empty."""
-        self.report: Callable[[], dict[str, object]] = dict
-        """Returns the fields of ``PodStatus`` that the node reports about itself; see ``report_with``."""
+        self.report: Callable[[], NodeStatus] = NodeStatus
+        """Returns the figures that the node reports about itself; see ``report_with``."""
         self.handlers: dict[str, Handler[Any, Any]] = {}
         self.is_cycle_due = False
         self._budget = TimeBudget(budget_table.STORE_S, self.scheduler)
@@ -150,7 +151,7 @@ class NodeContext:
         """Register the handler of a method that peers can call."""
         self.handlers[method.name] = handler
 
-    def report_with(self, report: Callable[[], dict[str, object]]) -> None:
+    def report_with(self, report: Callable[[], NodeStatus]) -> None:
         """Register the source of ``report``, which exists only once the node serves HTTP."""
         self.report = report
 

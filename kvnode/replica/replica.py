@@ -27,7 +27,7 @@ from kvnode.ports import (
     Worker,
 )
 from kvnode.raft import RawNode
-from kvnode.replica import pods
+from kvnode.replica import node_query
 from kvnode.replica.application_log import ApplicationLog
 from kvnode.replica.clocks.leader_clock import LeaderClock
 from kvnode.replica.clocks.sessions import SessionManager
@@ -241,8 +241,8 @@ class Replica:
         self.probing = self.timers.probing
         self.renew_session = self.timers.renewals.renew
         self.await_restore_prepared = self.storage.restore_readiness.await_members
-        self.pods = partial(pods.query, node, members.book, intake.read)
-        self.pod_values = partial(pods.query_values, node, intake.read, self.pods)
+        self.query_nodes = partial(node_query.query, node, members.book, intake.read)
+        self.query_values = partial(node_query.query_values, node, intake.read, self.query_nodes)
         self.autopilot_configuration = partial(autopilot_configuration, node)
         self.health = members.autopilot.query
         self.transfer_leadership = members.leadership.transfer

@@ -42,6 +42,7 @@ _CLOCK_SKEWED: Final = declare(
     remedy="Synchronize the clock of its host.",
     is_public=True,
     urgency=40,
+    stores_writes=True,
 )
 
 

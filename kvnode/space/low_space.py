@@ -19,6 +19,7 @@ SPACE_LOW: Final = declare(
     "free. No write is rejected until `space_short` replaces this condition.",
     remedy="Grow it, or delete data.",
     urgency=-10,
+    stores_writes=True,
 )
 
 

@@ -10,6 +10,7 @@ import pytest
 from kvnode.agent.rejected_files import describe_rejections, start_errors
 from kvnode.config import SettingError, load
 from kvnode.diagnosis import Diagnosis, analyze
+from kvnode.net.documents.nodes import parse_nodes
 from tests.support.certificates import HOSTS, Files, files
 from tests.support.processes import LONG_TIMEOUTS, Node, running_cluster
 
@@ -84,7 +85,7 @@ async def reload(*nodes: Node) -> set[int]:
 
 
 async def diagnose(node: Node) -> Diagnosis:
-    return analyze(await node.request_json("GET", "/pods?format=json"))
+    return analyze(parse_nodes(await node.request_json("GET", "/pods?format=json")))
 
 
 async def codes(node: Node) -> list[str]:

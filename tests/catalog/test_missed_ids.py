@@ -162,7 +162,7 @@ async def test_findings_are_bounded_by_kind_and_expire():
         findings.note(advice.endless_lock(b"%d" % number))
     assert len(findings.report()) == PER_KIND_MAX + 1
     await asyncio.sleep(LIFETIME_S + 1)
-    assert findings.report() == []
+    assert findings.report() == ()
 
 
 def test_subject_is_short_printable_text():

@@ -14,6 +14,7 @@ import aiohttp
 import pytest
 
 from kvnode.diagnosis import analyze
+from kvnode.net.documents.nodes import parse_nodes
 from tests.support import processes
 from tests.support.dns_lookups import look_up
 from tests.support.ports import free_ports
@@ -62,7 +63,7 @@ async def test_service_discovery_while_nodes_and_checks_fail(tmp_path: Path) -> 
         assert sum("dns_served" in log for log in logs) == 1
         assert sum("dns_not_served" in log for log in logs) == 2
         server = next(node for node in cluster.nodes if "dns_served" in node.log.read_text())
-        diagnosis = analyze(await cluster.pods(server))
+        diagnosis = analyze(parse_nodes(await cluster.pods(server)))
         warned = [
             each.partition(": DNS is not served: --dns-port")[0] for each in diagnosis.warnings
         ]

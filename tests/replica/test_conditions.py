@@ -7,7 +7,7 @@ import pytest
 from kvnode.cli.commands.status import as_text
 from kvnode.conditions import Condition, Severity
 from kvnode.diagnosis import Diagnosis, analyze
-from kvnode.http.routes.operations.pods import as_document
+from kvnode.net.documents.nodes import NodeStatus
 from scripts import condition_docs
 from tests.support.cluster import Completion, SimulatedCluster
 from tests.support.server import start as start
@@ -22,9 +22,9 @@ def cluster() -> SimulatedCluster:
 
 
 def diagnose(cluster: SimulatedCluster) -> Diagnosis:
-    cluster.machines[1].replica.pods((), pods := Completion())
+    cluster.machines[1].replica.query_nodes((), pods := Completion())
     cluster.until(lambda: pods.calls)
-    return analyze([as_document(pod) for pod in pods.value])
+    return analyze(pods.value)
 
 
 def codes(machine) -> list[str]:
@@ -73,8 +73,8 @@ def test_leader_that_commits_nothing_is_an_outage(cluster) -> None:
 
 
 def test_each_node_reports_its_own_build(cluster) -> None:
-    cluster.machines[2].replica.node.report_with(lambda: {"build": "abc"})
-    builds = {node["name"]: node["build"] for node in diagnose(cluster).nodes}
+    cluster.machines[2].replica.node.report_with(lambda: NodeStatus(build="abc"))
+    builds = {node.name: node.build for node in diagnose(cluster).nodes}
     assert builds == {"n0": "", "n1": "", "n2": "abc"}
 
 

@@ -8,7 +8,6 @@ import pytest
 
 from kvnode.diagnosis import Diagnosis, analyze
 from kvnode.errors import DiskFailed
-from kvnode.http.routes.operations.pods import as_document
 from kvnode.store.commands.cluster import RecordBackup
 from tests.support.cluster import Completion, SimulatedCluster
 from tests.support.machine import Machine
@@ -22,9 +21,9 @@ def formed(count: int = 3) -> SimulatedCluster:
 
 
 def diagnose(cluster: SimulatedCluster, machine: Machine) -> Diagnosis:
-    machine.replica.pods((), pods := Completion())
+    machine.replica.query_nodes((), pods := Completion())
     cluster.until(lambda: pods.calls)
-    return analyze([as_document(pod) for pod in pods.value])
+    return analyze(pods.value)
 
 
 def tolerances(cluster: SimulatedCluster) -> set[int]:
@@ -39,8 +38,8 @@ def test_every_voter_of_a_sound_cluster_counts(count: int, tolerance: int) -> No
 @pytest.mark.parametrize(("source", "target"), [(1, 2), (2, 1)])
 def test_missing_connection_counts_in_either_direction(source: int, target: int) -> None:
     cluster = formed()
-    pods = sorted(diagnose(cluster, cluster.machines[0]).nodes, key=lambda pod: pod["name"])
-    pods[source]["disconnected"] = [pods[target]["node_id"]]
+    pods = sorted(diagnose(cluster, cluster.machines[0]).nodes, key=lambda pod: pod.name)
+    pods[source] = pods[source]._replace(disconnected=(pods[target].node_id,))
     diagnosis = analyze(pods)
     assert diagnosis.tolerance == 0
     assert diagnosis.problems[0].summary.startswith(f"n{source} has no connection to n{target}")
@@ -99,14 +98,14 @@ def test_entries_that_commit_during_the_query_are_not_lag() -> None:
     leader = cluster.machines[0]
     handlers, held = cluster.machines[2].replica.node.handlers, []
     respond, handlers["pod"] = handlers["pod"], lambda *request: held.append(request)
-    leader.replica.pods((), pods := Completion())
+    leader.replica.query_nodes((), pods := Completion())
     cluster.until(lambda: held)
     writes = [leader.write(b"k") for _ in range(1500)]
     cluster.until(lambda: writes[-1].calls)
     cluster.run(0.3)
     respond(*held[0])
     cluster.until(lambda: pods.calls)
-    diagnosis = analyze([as_document(pod) for pod in pods.value])
+    diagnosis = analyze(pods.value)
     assert (diagnosis.problems, diagnosis.tolerance) == ([], 1)
 
 
@@ -153,6 +152,6 @@ def test_unreadable_time_of_the_backup_does_not_prevent_the_report(
         raise DiskFailed("the state engine could not be read")
 
     cluster = formed()
-    monkeypatch.setattr("kvnode.replica.pods.read_backup_time", fail)
+    monkeypatch.setattr("kvnode.replica.node_query.read_backup_time", fail)
     diagnosis = diagnose(cluster, cluster.machines[0])
     assert (diagnosis.tolerance, diagnosis.notes(0)) == (1, [])

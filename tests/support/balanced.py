@@ -14,6 +14,7 @@ from kvnode.agent.tasks.cluster_address import Handover, report_endless_locks
 from kvnode.catalog.ownership import Ownership
 from kvnode.diagnosis import analyze
 from kvnode.http import HttpSettings
+from kvnode.net.documents.nodes import NodeStatus, parse_nodes
 from kvnode.replica.futures import wait_for
 from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
@@ -129,7 +130,7 @@ class Balanced:
         await stack.enter_async_context(background(handover.run(), "handover"))
         locks = report_endless_locks(replica, ownership.findings)
         await stack.enter_async_context(background(locks, "endless locks"))
-        replica.node.report_with(lambda: {"findings": ownership.findings.report()})
+        replica.node.report_with(lambda: NodeStatus(findings=ownership.findings.report()))
 
     def client(self, number, host="lb:8500", source="127.0.0.1", token=MANAGEMENT):
         """Return a client with a connection of its own."""
@@ -146,7 +147,7 @@ class Balanced:
 
     async def findings(self, token=MANAGEMENT):
         """Return the warnings of ``kvnode status``, which must be those of the web UI."""
-        diagnosis = analyze(await self.get("/pods?format=json", token))
+        diagnosis = analyze(parse_nodes(await self.get("/pods?format=json", token)))
         assert diagnosis.problems == []
         assert diagnosis.warnings == (await self.get("/ui/api/cluster", token))["warnings"]
         return diagnosis.warnings

@@ -39,6 +39,7 @@ _RESTART_WOULD_FAIL: Final = declare(
     meaning="The node runs on files that it has open, but could not open them again.",
     remedy="Restart no node, and save a snapshot. Restore the directory's mount and permissions. If files "
     "are missing, free space so that the node can restore them, or rebuild the node.",
+    stores_writes=True,
 )
 
 

@@ -16,7 +16,7 @@ from kvnode.cli.acl.text import Item
 from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
 from kvnode.errors import KvnodeError
-from kvnode.net.documents.pods import PodJson
+from kvnode.net.documents.nodes import parse_nodes
 
 _ID_LENGTH: Final = 8
 """A recovery only appends to a cluster's ID, so it keeps this many characters at the start."""
@@ -26,10 +26,10 @@ _LABEL: Final = re.compile(r"\(cluster (\S+)\) \[managed by [^]]+]\Z")
 async def cluster_label(kv: KvnodeClient) -> str:
     """Return the start of the cluster's ID. This needs ``operator:read``."""
     reply = await kv.request("GET", "/pods", params={"format": "json"})
-    pods: list[PodJson] = reply.json() if reply.status == 200 else []
+    nodes = parse_nodes(reply.json()) if reply.status == 200 else []
     # Discovery can also find the nodes of another cluster.
     name = reply.headers.get("X-Kvnode-Node")
-    labels = {pod["cluster_id"][:_ID_LENGTH] for pod in pods if pod["name"] == name} - {""}
+    labels = {node.cluster_id[:_ID_LENGTH] for node in nodes if node.name == name} - {""}
     if len(labels) != 1:
         raise KvnodeError("--keep-restored needs the cluster's ID, which the node did not report")
     return labels.pop()

@@ -13,6 +13,7 @@ from kvnode.cli.connection import ClusterAccess
 from kvnode.client.routes import base_url
 from kvnode.diagnosis import Diagnosis, Problem, analyze
 from kvnode.errors import ConnectionRefused, KvnodeError, PermissionDenied, Reason
+from kvnode.net.documents.nodes import parse_nodes
 from kvnode.net.error_texts import parse_readiness
 from kvnode.scheduling.tasks import running
 
@@ -62,7 +63,7 @@ def _is_ready(view: Diagnosis) -> bool:
 
 def widest_view(views: list[Diagnosis]) -> Diagnosis:
     """Return the view that reaches the most nodes, and report a ready node that gave none."""
-    widest = max(views, key=lambda view: sum(node["reachable"] for node in view.nodes))
+    widest = max(views, key=lambda view: sum(node.reachable for node in view.nodes))
     if any(not view.nodes and _is_ready(view) for view in views):
         doubt = Problem(
             "Another of the given addresses is ready but did not list the nodes, so it may have a leader.",
@@ -85,8 +86,8 @@ async def _view(cluster: ClusterAccess) -> Diagnosis:
         )
     if not isinstance(pods, BaseException):
         try:
-            diagnosis = analyze(pods.json())
-        except (ValueError, KeyError, TypeError):
+            diagnosis = analyze(parse_nodes(pods.json()))
+        except ValueError:
             pods = _UnsupportedResponse("the response is not from a supported version of kvnode")
         else:
             return await _with_limits(cluster, diagnosis)

@@ -17,7 +17,7 @@ from kvnode.cli.durations import duration_option
 from kvnode.cli.formatting import table
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, emit_line, emit_text
 from kvnode.diagnosis import Diagnosis, is_up, is_voter
-from kvnode.net.documents.pods import PodJson
+from kvnode.net.documents.nodes import NodeStatus
 from kvnode.net.documents.usage import LimitJson, describe_if_full
 from kvnode.process.histogram import quantile
 
@@ -79,18 +79,21 @@ async def _watch(cluster: ClusterAccess, interval_s: float, output: Output) -> N
 
 def traffic(before: Diagnosis, after: Diagnosis, elapsed_s: float) -> Traffic:
     """Return the traffic between two samples. A node that restarted in between is omitted."""
-    earlier = {node["node_id"]: node for node in before.nodes if node["latency"]}
+    earlier = {node.node_id: node for node in before.nodes if node.latency}
     found: Traffic = {}
     for node in after.nodes:
-        old = earlier.get(node["node_id"])
-        if old is None or not node["latency"] or any(node[n] < old[n] for n in _COUNTERS):
+        old = earlier.get(node.node_id)
+        if old is None or not node.latency:
+            continue
+        counts = {name: getattr(node, name) - getattr(old, name) for name in _COUNTERS}
+        if min(counts.values()) < 0:
             continue
         buckets = [
             (bound, count - old_count)
-            for (bound, count), (_, old_count) in zip(node["latency"], old["latency"], strict=False)
+            for (bound, count), (_, old_count) in zip(node.latency, old.latency, strict=False)
         ]
-        found[node["node_id"]] = {
-            **{f"{name}/s": (node[name] - old[name]) / elapsed_s for name in _COUNTERS},
+        found[node.node_id] = {
+            **{f"{name}/s": count / elapsed_s for name, count in counts.items()},
             **{name: quantile(buckets, fraction) for name, fraction in _QUANTILES.items()},
         }
     return found
@@ -101,7 +104,7 @@ def as_json(found: Diagnosis) -> dict[str, object]:
     return {
         "healthy": not found.problems,
         "leader": found.leader or None,
-        "nodes": found.nodes,
+        "nodes": [node.as_json() for node in found.nodes],
         "problems": [problem._asdict() for problem in found.problems],
         "warnings": found.warnings,
         "limits": found.limits,
@@ -116,23 +119,23 @@ def as_text(found: Diagnosis, rates: Traffic | None = None) -> str:
     """Return a headline, a table of the nodes, the problems, warnings, limits, full quotas and notes."""
     parts = [_headline(found) + "\n"]
     if found.nodes:
-        columns: dict[str, Callable[[PodJson], object]] = {
-            "name": lambda node: node["name"] or "?",
-            "address": lambda node: node["address"],
+        columns: dict[str, Callable[[NodeStatus], object]] = {
+            "name": lambda node: node.name or "?",
+            "address": lambda node: node.address,
             "role": _role,
             "voter": lambda node: str(is_voter(node)).lower(),
-            "lag": lambda node: node["lag"] if node["reachable"] else _MISSING,
+            "lag": lambda node: node.lag if node.reachable else _MISSING,
             "disk_free": _disk,
-            "version": lambda node: node["version"] or _MISSING,
+            "version": lambda node: node.version or _MISSING,
         }
         if rates is not None:
             del columns["address"], columns["voter"]
-        elif any(node["build"] for node in found.nodes):
-            columns["build"] = lambda node: node["build"] or _MISSING
+        elif any(node.build for node in found.nodes):
+            columns["build"] = lambda node: node.build or _MISSING
         extra = [] if rates is None else [*(f"{name}/s" for name in _COUNTERS), *_QUANTILES]
         rows = [
             [cell(node) for cell in columns.values()]
-            + [_figure(name, (rates or {}).get(node["node_id"], {}).get(name)) for name in extra]
+            + [_figure(name, (rates or {}).get(node.node_id, {}).get(name)) for name in extra]
             for node in found.nodes
         ]
         parts.append(table([*columns, *extra], rows).decode())
@@ -170,16 +173,16 @@ def _headline(found: Diagnosis) -> str:
     return f"{state}: {found.leader} is the leader, and {margin} without an outage."
 
 
-def _role(node: PodJson) -> str:
-    if not node["role"]:
+def _role(node: NodeStatus) -> str:
+    if not node.role:
         return "connected" if is_up(node) else "unreachable"
-    if node["role"] in ("leader", "read-replica"):
-        return node["role"]
-    return "candidate" if "candidate" in node["role"] else "follower"
+    if node.role in ("leader", "read-replica"):
+        return node.role
+    return "candidate" if "candidate" in node.role else "follower"
 
 
-def _disk(node: PodJson) -> str:
-    free, size = node["free_bytes"], node["volume_bytes"]
+def _disk(node: NodeStatus) -> str:
+    free, size = node.free_bytes, node.volume_bytes
     if not size:
         return _MISSING
     amount = f"{free / 2**30:.1f} GiB" if free >= 2**30 else f"{free >> 20} MiB"

@@ -5,6 +5,6 @@ plain dictionary, which keeps the fields that a later version or Consul adds.
 
 - ``acl``: ACL objects, and the explanation of a login.
 - ``operator``: autopilot and upgrades.
-- ``pods``: the nodes and their conditions.
+- ``nodes``: the status of a node. Unlike the others it is a record, which is parsed.
 - ``usage``: the usage of keys and clients, quotas and rate limits.
 """

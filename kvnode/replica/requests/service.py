@@ -8,8 +8,9 @@ from typing import Any, Final
 
 from kvnode.errors import KvnodeError, NotLeader, PeerUnreachable, RemoteProtocolError
 from kvnode.net.cluster_ids import are_different
+from kvnode.net.payloads import MALFORMED
 from kvnode.ports import Done, Hello
-from kvnode.replica.methods import MALFORMED, METHODS, Audience
+from kvnode.replica.methods import METHODS, Audience
 from kvnode.replica.node import NodeContext
 from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Steps

@@ -26,6 +26,7 @@ _DATA_DIFFERS: Final = declare(
     remedy="Save a stale snapshot of each node, and compare the digests in /pods.",
     is_public=True,
     urgency=80,
+    stores_writes=True,
 )
 
 

@@ -40,6 +40,7 @@ _DATA_CORRUPT: Final = declare(
     remedy="Check its disk, and rebuild the node while the other members are healthy.",
     is_public=True,
     urgency=70,
+    stores_writes=True,
 )
 
 

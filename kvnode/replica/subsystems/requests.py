@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from kvnode.raft.types import NodeId, SnapshotMeta
-from kvnode.replica import pods
+from kvnode.replica import node_query
 from kvnode.replica.first_catch_up import FirstCatchUp
 from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.lease import LeaderLease
@@ -43,7 +43,7 @@ class Requests:
             node, self.intake.confirm_leader, foundation.forks.is_verified
         )
         node.serve(WRITE, partial(serve_writes, self.intake, settings.command_bytes_max))
-        pods.serve_peers(node, self.intake.read)
+        node_query.serve_peers(node, self.intake.read)
 
     def leader_changed(self, leader: NodeId | None) -> None:
         """Start or stop measuring the time without a leader."""

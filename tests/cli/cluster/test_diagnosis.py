@@ -11,10 +11,10 @@ import pytest
 from kvnode.cli.cluster.diagnosis import problems_from_probe, widest_view, without_nodes
 from kvnode.cli.commands.status import as_json, as_text, traffic
 from kvnode.client.failures import not_connected
-from kvnode.conditions import DECLARED
-from kvnode.diagnosis import UNRELIABLE_VOTER_CODES, Diagnosis, analyze
+from kvnode.conditions import DECLARED, Severity, declare
+from kvnode.diagnosis import Diagnosis, analyze
 from kvnode.errors import PermissionDenied, Timeout
-from kvnode.replica.pods import UNREACHABLE
+from kvnode.net.documents.nodes import NodeStatus
 from scripts import condition_docs
 
 DOWN = {"reachable": False, "error": "refused", "role": "", "version": "", "digest": ""}
@@ -30,20 +30,21 @@ CAUSES = {
 
 def reporting(code: str) -> dict[str, Any]:
     """Return the change that gives a node a problem."""
-    texts = {"message": "its message", "remedy": "Its remedy."}
-    return {"conditions": [{"code": code, "severity": "problem", **texts}]}
+    condition_docs.page()  # imports every declaration
+    condition = DECLARED[code].with_message("its message")._replace(remedy="Its remedy.")
+    return {"conditions": (condition,)}
 
 
-def pods(*changes: dict[str, Any]) -> list[dict[str, Any]]:
+def pods(*changes: dict[str, Any]) -> list[NodeStatus]:
     """Return three healthy voters, of which n0 leads, with one set of changes each."""
-    healthy = UNREACHABLE._replace(
+    healthy = NodeStatus(
         reachable=True, membership="voter", voters=3, version="1", digest="a", free_bytes=2**30,
         volume_bytes=2**31, disconnected=(),
-    )._asdict()  # fmt: skip
+    )  # fmt: skip
     return [
-        healthy
-        | {"name": f"n{i}", "node_id": str(i), "role": "follower" if i else "leader"}
-        | change
+        healthy._replace(name=f"n{i}", node_id=str(i), role="follower" if i else "leader")._replace(
+            **change
+        )
         for i, change in enumerate((*changes, {}, {}, {})[:3])
     ]
 
@@ -63,7 +64,7 @@ def pods(*changes: dict[str, Any]) -> list[dict[str, Any]]:
         (pods({"version": "2"}), "DEGRADED", "different versions: 1, 2"),
     ],
 )
-def test_problem_is_explained(found: list[dict[str, Any]], headline: str, explanation: str) -> None:
+def test_problem_is_explained(found: list[NodeStatus], headline: str, explanation: str) -> None:
     text = as_text(analyze(found))
     assert text.startswith(headline)
     assert explanation in text
@@ -113,7 +114,7 @@ NEW = {"membership": "", "voters": 0, "role": "follower"}
     ],
 )
 def test_deleting_pods_is_advised_only_on_kubernetes_without_a_quorum(
-    found: list[dict[str, Any]], is_advised: bool
+    found: list[NodeStatus], is_advised: bool
 ) -> None:
     advice = "persistent volumes: upgrade with the correction, delete the broken pods together"
     assert (advice in as_text(analyze(found))) is is_advised
@@ -142,9 +143,11 @@ def test_only_connected_voters_that_store_entries_count(change, tolerance: int) 
     assert as_json(analyze(pods({}, change)))["failure_tolerance"] == tolerance
 
 
-def test_conditions_that_exclude_a_voter_are_declared() -> None:
-    condition_docs.page()  # imports every declaration
-    assert DECLARED.keys() >= UNRELIABLE_VOTER_CODES
+@pytest.mark.parametrize(("severity", "tolerance"), [(Severity.PROBLEM, 0), (Severity.WARNING, 1)])
+def test_new_problem_excludes_a_voter_by_default(monkeypatch, severity, tolerance) -> None:
+    monkeypatch.setattr("kvnode.conditions.DECLARED", {})
+    hot = declare("hot", severity, meaning="It is hot.", remedy="Cool it.").with_message("hot")
+    assert analyze(pods({}, {"conditions": (hot,)})).tolerance == tolerance
 
 
 def test_members_before_0_9_0_add_one_note_and_change_no_verdict() -> None:
@@ -250,5 +253,5 @@ def test_one_upgraded_node_does_not_report_an_outage_of_the_old_ones() -> None:
 @pytest.mark.parametrize(("membership", "count"), [("learner", 1), ("read-replica", 0)])
 def test_server_without_a_vote_is_a_problem(membership: str, count: int) -> None:
     nodes = pods()
-    nodes.append(nodes[1] | {"name": "new", "node_id": "new", "membership": membership})
+    nodes.append(nodes[1]._replace(name="new", node_id="new", membership=membership))
     assert [each[0] for each in analyze(nodes).problems] == ["new has no vote yet."] * count

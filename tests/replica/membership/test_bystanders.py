@@ -7,11 +7,11 @@ from dataclasses import replace
 import pytest
 
 from kvnode.errors import ClusterReplaced
+from kvnode.net.payloads import MALFORMED
 from kvnode.replica.membership.joining import yield_rule
 from kvnode.replica.membership.joining.formation import Formation
 from kvnode.replica.membership.joining.second_cluster_search import STANDING, SecondClusterSearch
 from kvnode.replica.membership.joining.yield_rule import Standing, must_yield
-from kvnode.replica.methods import MALFORMED
 from kvnode.replica.requests.use import UseRecorder
 from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.sessions import KvPut

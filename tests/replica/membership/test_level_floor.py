@@ -188,7 +188,7 @@ def test_member_below_the_floor_gets_no_entries_and_does_not_stop_the_others():
     cluster.run(5)
     assert not condition(first)
     pods = Completion()
-    first.replica.pods((), pods)
+    first.replica.query_nodes((), pods)
     cluster.until(lambda: pods.calls)
     codes = {pod.name: [each.code for each in pod.conditions] for pod in pods.value}
     assert codes == {"n0": [], "n1": [], "n2": ["version_too_old"]}

@@ -9,7 +9,6 @@ import pytest
 
 from kvnode.diagnosis import analyze
 from kvnode.errors import ClusterReplaced, PeerUnreachable
-from kvnode.http.routes.operations.pods import as_document
 from kvnode.replica.membership.joining import yield_rule
 from kvnode.replica.membership.joining.second_cluster_search import (
     IDLE_INTERVAL_S,
@@ -179,9 +178,9 @@ def test_recovered_replica_is_advised_to_delete_its_setting() -> None:
     s0.settings = replace(s0.settings, read_replica=True)
     restart(s0)
     cluster.run(10)
-    s0.replica.pods((s0.address,), pods := Completion())
+    s0.replica.query_nodes((s0.address,), pods := Completion())
     cluster.until(lambda: pods.calls)
-    problems = analyze([as_document(pod) for pod in pods.value]).problems
+    problems = analyze(pods.value).problems
     (advice,) = [str(problem) for problem in problems if "is configured as" in problem.summary]
     assert "Delete the setting read_replica" in advice
     assert "remove" not in advice
@@ -246,9 +245,9 @@ def test_first_node_that_bootstrapped_again_yields_and_keeps_its_data(lists_othe
     assert n0.replica.store.get(b"alone")
     for machine in cluster.machines:
         assert "second cluster" in machine.replica.history_conflict
-        machine.replica.pods(tuple(cluster.addresses()), pods := Completion())
+        machine.replica.query_nodes(tuple(cluster.addresses()), pods := Completion())
         cluster.run(0.1)
-        (problem,) = analyze([as_document(pod) for pod in pods.value]).problems
+        (problem,) = analyze(pods.value).problems
         assert "the one on n1, n2 serves; the one on n0 does not" in problem.summary
         assert "from n0 with kvnode kv export" in problem.action
     kill(n0)

@@ -102,7 +102,7 @@ def test_new_leader_applies_deferred_entries_before_starting_its_timers(
 def test_pod_listing_does_not_show_deferred_entries_as_lag(cluster: SimulatedCluster) -> None:
     write(cluster, 3)
     completion = Completion()
-    cluster.machines[1].replica.pods((), completion)
+    cluster.machines[1].replica.query_nodes((), completion)
     cluster.until(lambda: completion.calls)
     assert [row.lag for row in completion.value] == [0, 0, 0]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.diagnosis import Problem, analyze
-from kvnode.http.routes.operations.pods import as_document
+from kvnode.net.documents.nodes import NodeStatus
 from kvnode.space.low_space import is_space_low
 from kvnode.store.commands.kv import KvSet
 from tests.support.cluster import Completion, SimulatedCluster
@@ -25,22 +25,22 @@ def cluster() -> SimulatedCluster:
     space = leader.replica.storage.disk_space
     space.report_low_space(VOLUME)
     leader.replica.node.report_with(
-        lambda: {"free_bytes": space.monitor.free, "volume_bytes": VOLUME}
+        lambda: NodeStatus(free_bytes=space.monitor.free, volume_bytes=VOLUME)
     )
     return cluster
 
 
-def pods_with_free(cluster: SimulatedCluster, free: int) -> list[dict]:
+def pods_with_free(cluster: SimulatedCluster, free: int) -> list[NodeStatus]:
     """Leave this much space on n0, and return the response of its ``/pods``."""
     cluster.machines[0].leave_free(free)
     cluster.run(2)
-    cluster.machines[0].replica.pods((), pods := Completion())
+    cluster.machines[0].replica.query_nodes((), pods := Completion())
     cluster.until(lambda: pods.calls)
-    return [as_document(pod) for pod in pods.value]
+    return pods.value
 
 
-def codes(pods: list[dict]) -> list[str]:
-    return [each["code"] for pod in pods for each in pod["conditions"]]
+def codes(pods: list[NodeStatus]) -> list[str]:
+    return [each.code for pod in pods for each in pod.conditions]
 
 
 @pytest.mark.parametrize(
@@ -84,4 +84,4 @@ def test_shortage_replaces_low_space(cluster) -> None:
 
 def test_low_space_does_not_displace_another_problem(cluster) -> None:
     cluster.machines[0].replica.node.note_corruption("1.sst")
-    assert "corrupt" in pods_with_free(cluster, GIB)[0]["problem"]
+    assert "corrupt" in pods_with_free(cluster, GIB)[0].problem

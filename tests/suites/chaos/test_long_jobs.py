@@ -14,6 +14,7 @@ import pytest
 
 from kvnode.cli.commands.snapshot import summarize_archive
 from kvnode.diagnosis import analyze
+from kvnode.net.documents.nodes import parse_nodes
 from tests.support.chaos.full_cluster import FullCluster, fullness, start
 from tests.support.chaos.machines import lacks_volumes
 from tests.support.engine_files import files_containing
@@ -61,7 +62,7 @@ class Server:
         return await self.cluster.session.get(f"{self.node.url}/v1/snapshot", timeout=timeout)
 
     async def warnings(self) -> str:
-        diagnosis = analyze(await self.cluster.pods(self.node))
+        diagnosis = analyze(parse_nodes(await self.cluster.pods(self.node)))
         assert not any("purge" in problem.summary for problem in diagnosis.problems)
         return " ".join(diagnosis.warnings)
 

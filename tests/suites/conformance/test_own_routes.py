@@ -7,8 +7,8 @@ import json
 import pytest
 
 from kvnode import errors
+from kvnode.net.documents.nodes import NodeStatus
 from kvnode.raft.types import Index
-from kvnode.replica.facade import PodStatus
 from kvnode.store.commands.kv import KvSet
 from tests.suites.conformance.targets import TTL_MIN_MS
 from tests.support.http.wire import Kv, Wire
@@ -145,8 +145,8 @@ async def test_liveness_does_not_depend_on_a_leader(wire: Wire, replica: Observe
 # --- pods -----------------------------------------------------------------------------------
 
 
-def pod(name: str, **changes: object) -> PodStatus:
-    row = PodStatus(
+def pod(name: str, **changes: object) -> NodeStatus:
+    row = NodeStatus(
         address=f"{name}.kvnode:8300",
         reachable=True,
         error="",
@@ -172,7 +172,7 @@ async def test_pods_is_a_table_for_curl_and_json_by_accept(
         pod("", reachable=False, error="refused", address="10.0.0.3:8300"),
         pod("kvnode-0", role="leader"),
     ]
-    replica.pods = lambda _addresses, done: done(rows, None)
+    replica.query_nodes = lambda _addresses, done: done(rows, None)
     response = await wire("GET", "/pods", headers={"Accept": "*/*"})
     lines = response.text.splitlines()
     assert response.headers["content-type"] == "text/plain; charset=utf-8"
@@ -198,7 +198,7 @@ async def test_pods_is_a_table_for_curl_and_json_by_accept(
 async def test_pods_reports_diverged_data(wire: Wire, replica: ObservedReplica) -> None:
     """See RC-74."""
     rows = [pod("a"), pod("b", digest="cd" * 16)]
-    replica.pods = lambda _addresses, done: done(rows, None)
+    replica.query_nodes = lambda _addresses, done: done(rows, None)
     assert "THE DATA DIFFERS" in (await wire("GET", "/pods")).text
 
 

@@ -1,11 +1,10 @@
-"""``GET /pods``: discovers all pods, queries each one, and shows one line per pod."""
+"""``GET /pods``: discovers all nodes, queries each one, and shows one line per node."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter
 from functools import partial
-from typing import cast
 
 import structlog
 
@@ -18,9 +17,8 @@ from kvnode.http.operations import Request
 from kvnode.http.parameters import Parameter
 from kvnode.http.route_permissions import OPERATOR_READ
 from kvnode.http.router import Route, every_request, operator_route
-from kvnode.http.routes.operations.pod_comparison import with_differences
-from kvnode.net.documents.pods import PodJson
-from kvnode.replica.facade import PodStatus
+from kvnode.http.routes.operations.node_comparison import with_differences
+from kvnode.net.documents.nodes import NodeStatus
 from kvnode.replica.futures import wait_for
 
 _LOG = structlog.get_logger("kvnode.http")
@@ -33,43 +31,39 @@ _DIGEST_SHOWN = 12
 
 def routes(context: HttpContext) -> tuple[Route, ...]:
     """Return the ``/pods`` route."""
-    handler = partial(_list_pods, context)
+    handler = partial(_list_nodes, context)
     route = operator_route("GET", "/pods", handler, (_FORMAT,), needs=OPERATOR_READ)
     # ``kvnode status`` must work through a balancer whose address is limited.
     return (route._replace(is_never_delayed=every_request),)
 
 
-async def _list_pods(context: HttpContext, request: Request) -> Response:
+async def _list_nodes(context: HttpContext, request: Request) -> Response:
     """Query every pod for its status and show a table."""
-    pods, note = await query_pods(context)
+    nodes, note = await query_nodes(context)
     format_ = _FORMAT.text(request.options)
     if _wants_json(request.headers.get("Accept", "")) or format_ == "json":
-        body = dump_json(pods_json(pods, request))
+        body = dump_json([node.as_json() for node in as_seen_by(request, nodes)])
         return Response(200, JSON_TYPE, body + b"\n")
-    return Response(200, TEXT_TYPE, table(pods, note).encode())
+    return Response(200, TEXT_TYPE, table(nodes, note).encode())
 
 
-def pods_json(pods: list[PodStatus], request: Request) -> list[PodJson]:
-    """Describe the pods for a client. Each finding becomes a line in the warning of the first pod with it."""
+def as_seen_by(request: Request, nodes: list[NodeStatus]) -> list[NodeStatus]:
+    """Complete the warnings for a client. Each finding becomes a line of the first node that has it."""
     counts: Counter[Finding] = Counter()
-    for pod in pods:
-        counts.update(dict(pod.findings))
-    documents = []
-    for pod in with_differences(pods):
-        lines = pod.warning.splitlines()
-        for finding, _ in pod.findings:
+    for node in nodes:
+        counts.update(_findings_of(node))
+    completed = []
+    for node in with_differences(nodes):
+        lines = node.warning.splitlines()
+        for finding in _findings_of(node):
             if counts.pop(finding, 0) >= finding.threshold:
                 lines.append(finding.message(is_readable=_is_readable(finding, request)))
-        documents.append(as_document(pod) | {"warning": "\n".join(dict.fromkeys(lines))})
-    return documents
+        completed.append(node._replace(warning="\n".join(dict.fromkeys(lines))))
+    return completed
 
 
-def as_document(pod: PodStatus) -> PodJson:
-    """Describe one pod, without its findings, its settings and the fields that it has not reported."""
-    document = {name: value for name, value in pod._asdict().items() if value is not None}
-    del document["findings"], document["acl_mode"], document["settings"]
-    document["conditions"] = [each._asdict() | {"remedy": each.remedy} for each in pod.conditions]
-    return cast(PodJson, document)
+def _findings_of(node: NodeStatus) -> dict[Finding, int]:
+    return {Finding(*each[1:]): each.occurrences for each in node.findings}
 
 
 def _is_readable(finding: Finding, request: Request) -> bool:
@@ -81,8 +75,8 @@ def _is_readable(finding: Finding, request: Request) -> bool:
     return rules.unaudited().allows(finding.resource, access, finding.name)
 
 
-async def find_pods(context: HttpContext) -> tuple[tuple[str, ...], str]:
-    """Return the discovered addresses of all pods, and a note for the user if discovery failed."""
+async def find_nodes(context: HttpContext) -> tuple[tuple[str, ...], str]:
+    """Return the discovered addresses of all nodes, and a note for the user if discovery failed."""
     try:
         async with asyncio.timeout(context.settings.pods_timeout_s):
             return tuple(dict.fromkeys(await context.pod_addresses())), ""
@@ -104,44 +98,44 @@ def _wants_json(accept: str) -> bool:
     return False
 
 
-def table(pods: list[PodStatus], note: str = "") -> str:
-    """Format the pods as a table. An unreachable pod shows its error."""
+def table(nodes: list[NodeStatus], note: str = "") -> str:
+    """Format the nodes as a table. An unreachable node shows its error."""
     rows: list[tuple[str, ...]] = [_COLUMNS]
-    for pod in pods:
-        if not pod.reachable:
-            rows.append((pod.name or "?", pod.address, f"unreachable: {pod.error}"))
+    for node in nodes:
+        if not node.reachable:
+            rows.append((node.name or "?", node.address, f"unreachable: {node.error}"))
             continue
-        digest = f"{pod.digest[:_DIGEST_SHOWN]}@{pod.digest_index}" if pod.digest else "-"
-        numbers = (pod.term, pod.applied_index, pod.lag, pod.keys)
-        rows.append((pod.name, pod.address, pod.role, *map(str, numbers), digest, pod.version))
+        digest = f"{node.digest[:_DIGEST_SHOWN]}@{node.digest_index}" if node.digest else "-"
+        numbers = (node.term, node.applied_index, node.lag, node.keys)
+        rows.append((node.name, node.address, node.role, *map(str, numbers), digest, node.version))
     full = [row for row in rows if len(row) == len(_COLUMNS)]
     widths = [max(len(row[i]) for row in (full if i > 1 else rows)) for i in range(len(_COLUMNS))]
     lines = ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=False)).rstrip()
              for row in rows]  # fmt: skip
-    reachable = [pod for pod in pods if pod.reachable]
-    lines.append(f"{len(reachable)} of {len(pods)} pods reachable; {_comparison(reachable)}")
+    reachable = [node for node in nodes if node.reachable]
+    lines.append(f"{len(reachable)} of {len(nodes)} pods reachable; {_comparison(reachable)}")
     if note:
         lines.append(note)
     return "\n".join(lines) + "\n"
 
 
-def _comparison(pods: list[PodStatus]) -> str:
-    """State whether the data digests of the reachable pods agree (RC-74)."""
-    digests = {pod.digest for pod in pods if pod.digest}
-    if len({pod.cluster_id for pod in pods if pod.cluster_id}) > 1:
+def _comparison(nodes: list[NodeStatus]) -> str:
+    """State whether the data digests of the reachable nodes agree (RC-74)."""
+    digests = {node.digest for node in nodes if node.digest}
+    if len({node.cluster_id for node in nodes if node.cluster_id}) > 1:
         return "THEY FORM DIFFERENT CLUSTERS"
     if len(digests) > 1:
         return "THE DATA DIFFERS"
     if not digests:
         return "no common index to compare"
-    if missing := ", ".join(pod.name for pod in pods if pod.cluster_id and not pod.digest):
+    if missing := ", ".join(node.name for node in nodes if node.cluster_id and not node.digest):
         return f"no common index to compare {missing}"
-    return f"data equal at index {max(pod.digest_index for pod in pods)}"
+    return f"data equal at index {max(node.digest_index for node in nodes)}"
 
 
-async def query_pods(context: HttpContext) -> tuple[list[PodStatus], str]:
-    """Return the status of every pod, reachable ones first, and the note of ``find_pods``."""
-    addresses, note = await find_pods(context)
-    pods: list[PodStatus] = await wait_for(partial(context.replica.pods, addresses))
-    pods.sort(key=lambda pod: (not pod.reachable, pod.name, pod.address))
-    return pods, note
+async def query_nodes(context: HttpContext) -> tuple[list[NodeStatus], str]:
+    """Return the status of every node, reachable ones first, and the note of ``find_nodes``."""
+    addresses, note = await find_nodes(context)
+    nodes: list[NodeStatus] = await wait_for(partial(context.replica.query_nodes, addresses))
+    nodes.sort(key=lambda node: (not node.reachable, node.name, node.address))
+    return nodes, note

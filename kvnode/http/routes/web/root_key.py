@@ -29,8 +29,8 @@ from kvnode.http.query_string import encode_query
 from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Route, declare
 from kvnode.http.routes.keys import kv, preconditions
-from kvnode.http.routes.operations.pods import find_pods
-from kvnode.replica.facade import PodValue, ReadView
+from kvnode.http.routes.operations.pods import find_nodes
+from kvnode.replica.facade import NodeValue, ReadView
 from kvnode.replica.futures import wait_for
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
@@ -94,9 +94,9 @@ class RootKeyRoutes:
 
     async def show_pods(self, _request: Request) -> Response:
         """Discover all pods, and show the value of the root key on each."""
-        addresses, note = await find_pods(self._context)
-        held: list[PodValue] = await wait_for(
-            partial(self._context.replica.pod_values, self._key, tuple(addresses))
+        addresses, note = await find_nodes(self._context)
+        held: list[NodeValue] = await wait_for(
+            partial(self._context.replica.query_values, self._key, tuple(addresses))
         )
         lines = [b"You've hit %b" % self._name, b"Data stored on each cluster node:"]
         for pod in sorted(held, key=lambda pod: pod.address):

@@ -12,7 +12,7 @@ from kvnode.http.messages import JSON_TYPE, Response, dump_json
 from kvnode.http.operations import Request
 from kvnode.http.route_permissions import OPERATOR_READ, agent
 from kvnode.http.router import Route, operator_route
-from kvnode.http.routes.operations.pods import pods_json, query_pods
+from kvnode.http.routes.operations.pods import as_seen_by, query_nodes
 
 
 def routes(context: HttpContext) -> tuple[Route, ...]:
@@ -28,11 +28,11 @@ def routes(context: HttpContext) -> tuple[Route, ...]:
 
 async def _cluster(context: HttpContext, request: Request) -> Response:
     """List the members, and the problems that `kvnode status` reports (internal to the web UI)."""
-    pods, _ = await query_pods(context)
-    members = pods_json(pods, request)
+    nodes, _ = await query_nodes(context)
+    members = as_seen_by(request, nodes)
     diagnosis = analyze(members) if members else Diagnosis()
     body = {
-        "members": [{**member, "up": is_up(member)} for member in members],
+        "members": [{**member.as_json(), "up": is_up(member)} for member in members],
         "leader": diagnosis.leader,
         "problems": [problem._asdict() for problem in diagnosis.problems],
         "warnings": diagnosis.warnings,

@@ -68,6 +68,7 @@ _ROLE_MISMATCH: Final = declare(
     remedy="Make the setting match the node's role, and restart the node.",
     is_public=True,
     urgency=10,
+    stores_writes=True,
 )
 
 

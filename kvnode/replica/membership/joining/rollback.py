@@ -28,7 +28,7 @@ from kvnode.errors import KvnodeError, VolumeRolledBack
 from kvnode.ports import Done, Hello, PeerBoot
 from kvnode.raft.types import NodeId
 from kvnode.replica.membership.operation.addresses import AddressBook
-from kvnode.replica.methods import POD, Audience, PeerMethod, PodSummary
+from kvnode.replica.methods import POD, Audience, NodeSummary, PeerMethod
 from kvnode.replica.node import NodeContext
 
 KNOWN_MAX: Final = 1024
@@ -83,7 +83,7 @@ class RollbackDetector:
         The process is called, because a connection outlasts a machine that has lost power.
         """
 
-        def on_response(summary: PodSummary | None, _error: KvnodeError | None) -> None:
+        def on_response(summary: NodeSummary | None, _error: KvnodeError | None) -> None:
             known, hello = self._known.get(node_id), self._book.hello_of(node_id)
             if known is None:
                 done(None, None)

@@ -46,6 +46,7 @@ _SECOND_CLUSTER: Final = declare(
     remedy="Delete no data yet. See Two clusters in docs/operations/disaster-recovery.md.",
     is_public=True,
     urgency=82,
+    stores_writes=True,
 )
 
 

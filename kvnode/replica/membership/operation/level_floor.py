@@ -36,6 +36,7 @@ _LEVEL_BELOW_FLOOR: Final = declare(
     "docs/operations/upgrades.md.",
     is_public=True,
     urgency=30,
+    stores_writes=True,
 )
 
 

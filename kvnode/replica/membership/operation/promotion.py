@@ -12,7 +12,7 @@ from typing import Final
 
 from kvnode.errors import KvnodeError
 from kvnode.raft.types import NodeId
-from kvnode.replica.methods import POD, PodSummary
+from kvnode.replica.methods import POD, NodeSummary
 from kvnode.replica.node import NodeContext
 
 _QUERY_TIMEOUT_S: Final = 2.0
@@ -69,7 +69,7 @@ class LearnerProgress:
         return near and raft.is_reachable(learner)
 
 
-def _on_status(state: _Learner, status: PodSummary | None, _error: KvnodeError | None) -> None:
+def _on_status(state: _Learner, status: NodeSummary | None, _error: KvnodeError | None) -> None:
     state.is_queried = False
     if status is not None:  # otherwise the next poll repeats the query
         state.has_applied = status.applied_index >= state.goal_index

@@ -26,6 +26,7 @@ _SCALE_UNKNOWN: Final = declare(
     remedy="Restore its access to the Kubernetes API server before you scale down.",
     is_public=True,
     urgency=30,
+    stores_writes=True,
 )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.replica.facade import PodValue
+from kvnode.replica.facade import NodeValue
 from tests.support.server import HttpNode, Start
 
 
@@ -31,8 +31,8 @@ async def test_post_stores_and_get_shows(start: Start) -> None:
 async def test_root_pods_shows_one_line_per_pod(start: Start) -> None:
     node = await start(root_key="note", root_pods=True)
     rows = [f"kubia-{n}.kubia.default.svc.cluster.local:8300" for n in (1, 0)]
-    values = [PodValue(row, b"hello") for row in rows]
-    node.replica.pod_values = lambda _key, _addresses, done: done(values, None)
+    values = [NodeValue(row, b"hello") for row in rows]
+    node.replica.query_values = lambda _key, _addresses, done: done(values, None)
     await request_root(node, "POST", b"hello")
     assert (await request_root(node))[1].splitlines() == [
         "You've hit kvnode-0",

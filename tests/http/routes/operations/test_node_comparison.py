@@ -9,8 +9,8 @@ import pytest
 
 from kvnode.conditions import ActiveCondition
 from kvnode.diagnosis import analyze
-from kvnode.http.routes.operations.pod_comparison import with_differences
-from kvnode.replica.pods import UNREACHABLE
+from kvnode.http.routes.operations.node_comparison import with_differences
+from kvnode.net.documents.nodes import NodeStatus, parse_nodes
 from tests.support.certificates import Files, files
 from tests.support.processes import LONG_TIMEOUTS, cluster_nodes, running
 
@@ -22,7 +22,7 @@ STRICT = {"acl_mode": "deny", "conditions": (COUNTED,), "warning": COUNTED.messa
 
 def warnings(*changes: dict[str, Any]) -> list[str]:
     pods = [
-        UNREACHABLE._replace(name=f"n{i}", address=f"n{i}:1", **{"membership": "voter"} | change)
+        NodeStatus(name=f"n{i}", address=f"n{i}:1", **{"membership": "voter"} | change)
         for i, change in enumerate(changes)
     ]
     return [f"{pod.name}: {pod.warning}" for pod in with_differences(pods) if pod.warning]
@@ -83,7 +83,7 @@ async def test_differing_servers_are_named_until_they_are_corrected(
 
         async def is_reported() -> bool:
             for node in nodes:
-                diagnosis = analyze(await cluster.pods(node))
+                diagnosis = analyze(parse_nodes(await cluster.pods(node)))
                 if diagnosis.problems or [w.split(". ")[0] for w in diagnosis.warnings] != expected:
                     return False
             return True

@@ -6,18 +6,18 @@ from typing import Any
 
 import pytest
 
-from kvnode.replica.facade import PodStatus
+from kvnode.net.documents.nodes import NodeStatus
 from tests.support.cluster import Completion, SimulatedCluster
 
 
-def submit(cluster: SimulatedCluster, number: int, *addresses: str) -> list[PodStatus]:
+def submit(cluster: SimulatedCluster, number: int, *addresses: str) -> list[NodeStatus]:
     completion = Completion()
     began = cluster.world.now
-    cluster.machines[number].replica.pods(addresses, completion)
+    cluster.machines[number].replica.query_nodes(addresses, completion)
     assert completion.calls == 0
     cluster.until(lambda: completion.calls)
     assert cluster.world.now - began <= 2.1
-    found: list[PodStatus] = completion.value
+    found: list[NodeStatus] = completion.value
     return found
 
 
@@ -84,7 +84,7 @@ def test_pod_outside_the_cluster_is_listed_but_not_compared(cluster: SimulatedCl
     assert rows["n9"].digest == ""
     assert rows["n0"].digest
     completion = Completion()
-    cluster.machines[0].replica.pod_values(b"0", ("n9:1",), completion)
+    cluster.machines[0].replica.query_values(b"0", ("n9:1",), completion)
     cluster.until(lambda: completion.calls)
     assert sorted(row.address for row in completion.value) == ["n0:1", "n1:1", "n2:1"]
 
@@ -120,7 +120,7 @@ def test_each_pod_reports_its_value_of_a_key() -> None:
     cluster.run(0.5)
     cluster.machines[2].kill()
     completion = Completion()
-    leader.replica.pod_values(key, ("n1:1",), completion)
+    leader.replica.query_values(key, ("n1:1",), completion)
     cluster.until(lambda: completion.calls)
     found = {row.address: row for row in completion.value}
     stored = leader.replica.store.get(key)

@@ -3,7 +3,7 @@
 Each query needs a new connection, which can fail while Raft's open connections work, as after a
 certificate has expired. The rows therefore also contain the leader's view of the members.
 
-Also fetches the value of one key from every pod, which ``/`` displays.
+Also fetches the value of one key from every node, which ``/`` displays.
 """
 
 from __future__ import annotations
@@ -11,27 +11,26 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
-from kvnode.catalog.findings import Finding
-from kvnode.conditions import ActiveCondition, Severity, declare
+from kvnode.conditions import Condition, Severity, declare
 from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
 from kvnode.feature_levels import LEVEL_FLOOR, version_of
 from kvnode.net.cluster_ids import are_different
+from kvnode.net.documents.nodes import REPORT_MISSING, NodeStatus, parse_report
 from kvnode.net.error_texts import is_connection_refused
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Membership, NodeId
 from kvnode.replica.facade import (
     ClusterHealth,
     Consistency,
-    PodStatus,
-    PodValue,
+    NodeValue,
     ReadView,
     ServerHealth,
 )
 from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.membership.operation.autopilot import HEALTH
-from kvnode.replica.methods import POD, Audience, PeerMethod, PodSummary, Request, Response
+from kvnode.replica.methods import POD, Audience, NodeSummary, PeerMethod, Request, Response
 from kvnode.replica.node import NodeContext
 from kvnode.replica.peer_client import call_address
 from kvnode.replica.state.digest_check import DIGEST
@@ -42,22 +41,17 @@ QUERY_TIMEOUT_S = 1.0
 """The timeout of each round of requests. A listing makes two rounds."""
 
 _Response = tuple[Hello, Response] | None
-_COUNTS = ("free_bytes", "volume_bytes", "reads", "writes", "errors")
-
-UNREACHABLE = PodStatus(
-    address="", reachable=False, error="", name="", node_id="", cluster_id="", role="", term=0,
-    applied_index=0, lag=0, keys=0, digest_index=0, digest="",
-)  # fmt: skip
 
 REPORT: Final = PeerMethod("report", Audience.OTHER_CLUSTERS, None, object)
 VALUE: Final = PeerMethod("value", Audience.MEMBERS, bytes, bytes | None)
 
 _REPORT_MISSING: Final = declare(
-    "report_missing",
+    REPORT_MISSING,
     Severity.WARNING,
     meaning="The node responds, but its conditions could not be fetched. The gauge omits this code.",
     remedy="Try again. If this persists, check its load, and whether the network drops large packets "
     "(MTU).",
+    stores_writes=False,
 )
 _VERSION_TOO_OLD: Final = declare(
     "version_too_old",
@@ -71,19 +65,19 @@ _VERSION_TOO_OLD: Final = declare(
 def serve_peers(node: NodeContext, read: Callable[[Consistency, Done[ReadView]], None]) -> None:
     """Respond to the queries that this module sends from other nodes."""
 
-    def serve_pod(_sender: Hello, _payload: None, done: Done[PodSummary]) -> None:
+    def serve_summary(_sender: Hello, _payload: None, done: Done[NodeSummary]) -> None:
         read(Consistency.LOCAL, lambda _view, _error: done(describe(node), None))
 
-    node.serve(POD, serve_pod)
-    node.serve(REPORT, lambda _sender, _payload, done: done(_own_report(node), None))
+    node.serve(POD, serve_summary)
+    node.serve(REPORT, lambda _sender, _payload, done: done(_own_report(node).as_report(), None))
     node.serve(VALUE, lambda _sender, key, done: _read_value(node, read, key, done))
 
 
-def describe(node: NodeContext) -> PodSummary:
+def describe(node: NodeContext) -> NodeSummary:
     """Return this node's response to ``pod``: its role, term, applied index and number of keys."""
     raft = node.raft
     role = "read-replica" if raft.id in raft.membership.read_replicas else raft.role.value
-    return PodSummary(role, raft.term, node.store.applied_index, node.store.count())
+    return NodeSummary(role, raft.term, node.store.applied_index, node.store.count())
 
 
 def query(
@@ -91,14 +85,14 @@ def query(
     book: AddressBook,
     read: Callable[[Consistency, Done[ReadView]], None],
     addresses: tuple[str, ...],
-    done: Done[list[PodStatus]],
+    done: Done[list[NodeStatus]],
 ) -> None:
     """Query the given addresses and all members: first for their status, then for their digest."""
     membership = node.raft.membership
     members = {book.address(m): m for m in membership.members if m.node_id != node.raft.id}
     own = node.own_member().address
     wanted = list(dict.fromkeys((own, *addresses, *members)))[:ADDRESSES_MAX]
-    rows: dict[str, tuple[PodStatus, NodeId]] = {}
+    rows: dict[str, tuple[NodeStatus, NodeId]] = {}
     timed_out: set[str] = set()
     servers: dict[NodeId, ServerHealth] | None = None
 
@@ -116,7 +110,7 @@ def query(
         compare_if_complete()
 
     def on_status(
-        address: str, value: _Response[PodSummary | None], error: KvnodeError | None
+        address: str, value: _Response[NodeSummary | None], error: KvnodeError | None
     ) -> None:
         row = _row(address, value, error)
         node_id = NodeId(row.node_id)
@@ -167,12 +161,12 @@ def _query_leader(node: NodeContext, done: Callable[[Iterable[ServerHealth]], No
 
 def _with_contact(
     node: NodeContext,
-    row: PodStatus,
+    row: NodeStatus,
     node_id: NodeId,
     servers: Mapping[NodeId, ServerHealth],
     *,
     is_timeout: bool,
-) -> PodStatus:
+) -> NodeStatus:
     """Add Raft's view of a member to its row, and its role if the member could not report that."""
     if not row.membership:
         return row
@@ -202,86 +196,43 @@ def _membership(membership: Membership, node_id: NodeId) -> str:
     return "learner" if node_id in membership.learners else ""
 
 
-def _own_report(node: NodeContext) -> dict[str, object]:
+def _own_report(node: NodeContext) -> NodeStatus:
     connected = node.transport.connected()
     others = node.raft.membership.voters - {node.raft.id}
-    report = _report_of(node.conditions.active())
-    report["applied_index"] = node.store.applied_index
-    report["disconnected"] = sorted(voter for voter in others if not connected.get(voter))
+    last_backup = None
     if node.life.has_data:
         with suppress(KvnodeError):  # a node with a corrupt file must still report its conditions
-            report["last_backup"] = read_backup_time(node.store.engine.get) / 1000
-    return report | node.report()
+            last_backup = read_backup_time(node.store.engine.get) / 1000
+    report = node.report()._replace(
+        applied_index=node.store.applied_index,
+        disconnected=tuple(sorted(voter for voter in others if not connected.get(voter))),
+        last_backup=last_backup,
+    )
+    return report.with_conditions(node.conditions.active())
 
 
-def _report_of(conditions: list[ActiveCondition]) -> dict[str, object]:
-    """Return a report with these conditions and no figures."""
-    return {
-        **dict.fromkeys(_COUNTS, 0),
-        "latency": [],
-        "conditions": [list(each) for each in conditions],
-        "problem": next((each.message for each in conditions if not each.is_warning), ""),
-        "warning": "\n".join(each.message for each in conditions if each.is_warning),
-    }
+def _reporting(condition: Condition, message: str) -> NodeStatus:
+    """Return a report with one condition and no figures."""
+    return NodeStatus().with_conditions([condition.with_message(message)])
 
 
-def _with_report(row: PodStatus, report: Any) -> PodStatus:
-    """Add a pod's report to its row. A missing or malformed report is ignored."""
-    try:
-        counts: dict[str, Any] = {name: int(report[name]) for name in _COUNTS}
-        conditions = tuple(
-            [
-                ActiveCondition(str(code), str(severity), str(message))
-                for code, severity, message, *_ in report.get("conditions", ())
-            ]
-        )
-        latency = tuple([(float(bound), int(count)) for bound, count in report["latency"]])
-        problem, warning = str(report["problem"]), str(report.get("warning", ""))
-        findings = tuple(map(_counted_finding, report.get("findings", ())))
-        disconnected, last_backup = report.get("disconnected"), report.get("last_backup")
-        settings = tuple([(str(name), str(value)) for name, value in report.get("settings", ())])
-        # The pods respond at different times, so on a busy cluster the first one seems to trail the last.
-        progress = max(0, int(report.get("applied_index", 0)) - row.applied_index)
-        return row._replace(
-            lag=max(0, row.lag - progress),
-            disconnected=None if disconnected is None else tuple(map(str, disconnected)),
-            last_backup=None if last_backup is None else float(last_backup),
-            settings=settings,
-            build=str(report.get("build", "")),
-            conditions=conditions,
-            findings=findings,
-            problem=problem,
-            warning=warning,
-            latency=latency,
-            **counts,
-        )
-    except (TypeError, ValueError, KeyError, OverflowError):
-        return row
-
-
-def _counted_finding(fields: Any) -> tuple[Finding, int]:
-    count, kind, text, subject, resource, name, threshold, *_ = fields
-    if not isinstance(name, bytes):
-        raise TypeError("the name in a finding is not a byte string")
-    finding = Finding(str(kind), str(text), str(subject), str(resource), name, int(threshold))
-    return finding, int(count)
-
-
-def _row(address: str, value: _Response[PodSummary | None], error: KvnodeError | None) -> PodStatus:
+def _row(
+    address: str, value: _Response[NodeSummary | None], error: KvnodeError | None
+) -> NodeStatus:
     if value is None:
-        return UNREACHABLE._replace(address=address, error=str(error))
+        return NodeStatus(address=address, error=str(error))
     hello, summary = value
     if summary is None:
-        return UNREACHABLE._replace(address=address, error="malformed response")
-    return PodStatus(
-        address=address, reachable=True, error="", name=hello.name, node_id=hello.node_id,
+        return NodeStatus(address=address, error="malformed response")
+    return NodeStatus(
+        address=address, reachable=True, name=hello.name, node_id=hello.node_id,
         cluster_id=hello.cluster_id, role=summary.role, term=summary.term,
-        applied_index=summary.applied_index, lag=0, keys=summary.keys, digest_index=0, digest="",
+        applied_index=summary.applied_index, keys=summary.keys,
         version=version_of(hello.version), level=hello.level, acl_mode=hello.acl_mode,
     )  # fmt: skip
 
 
-def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus]]) -> None:
+def _compare(node: NodeContext, rows: list[NodeStatus], done: Done[list[NodeStatus]]) -> None:
     """Fetch each member's report, and its digest at the newest index that all of them have applied.
 
     The first row is this node's.
@@ -300,27 +251,28 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
     members = [row for row in unique if row.reachable and row.cluster_id == cluster and cluster]
     ours = [row for row in members if row.level >= LEVEL_FLOOR]
     if not ours:
-        done([_with_report(unique[0], node.report()), *unique[1:]], None)
+        done([unique[0].with_report(node.report()), *unique[1:]], None)
         return
     common = min(row.applied_index for row in ours)
     newest = max(row.applied_index for row in ours)
     digests: dict[str, str] = {}
-    reports: dict[str, Any] = {own_address: _own_report(node)}
+    reports = {own_address: _own_report(node)}
     for row in members:
         if row.level < LEVEL_FLOOR:
             message = f"it runs kvnode {row.version}, so the nodes of this version reject it"
-            reports[row.address] = _report_of([_VERSION_TOO_OLD.with_message(message)])
+            reports[row.address] = _reporting(_VERSION_TOO_OLD, message)
     reporting = [row for row in unique[1:] if row.cluster_id and row.address not in reports]
     expected = len(reports) + len(reporting)
 
     def finish_if_complete() -> None:
         if len(digests) == len(ours) and len(reports) == expected:
             compared = [_finish(row, digests, common, newest) for row in unique]
-            done([_with_report(row, reports.get(row.address)) for row in compared], None)
+            empty = NodeStatus()
+            done([row.with_report(reports.get(row.address, empty)) for row in compared], None)
 
     def on_report(address: str, value: _Response[object], _error: KvnodeError | None) -> None:
-        missing = _REPORT_MISSING.with_message("its report did not arrive, so its state is unknown")
-        reports[address] = _report_of([missing]) if value is None else value[1]
+        missing = _reporting(_REPORT_MISSING, "its report did not arrive, so its state is unknown")
+        reports[address] = (None if value is None else parse_report(value[1])) or missing
         finish_if_complete()
 
     def on_digest(address: str, value: _Response[str], _error: KvnodeError | None) -> None:
@@ -338,7 +290,7 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
             _request(node, row.address, DIGEST, common, on_digest)
 
 
-def _finish(row: PodStatus, digests: dict[str, str], common: int, newest: int) -> PodStatus:
+def _finish(row: NodeStatus, digests: dict[str, str], common: int, newest: int) -> NodeStatus:
     if row.address not in digests:
         return row
     digest = digests[row.address]
@@ -350,40 +302,40 @@ def _finish(row: PodStatus, digests: dict[str, str], common: int, newest: int) -
 def query_values(
     node: NodeContext,
     read: Callable[[Consistency, Done[ReadView]], None],
-    query_pods: Callable[[tuple[str, ...], Done[list[PodStatus]]], None],
+    query_nodes: Callable[[tuple[str, ...], Done[list[NodeStatus]]], None],
     key: bytes,
     addresses: tuple[str, ...],
-    done: Done[list[PodValue]],
+    done: Done[list[NodeValue]],
 ) -> None:
-    """Fetch the local value of a key from every member of this cluster that ``query_pods`` finds."""
-    found: dict[str, PodValue] = {}
+    """Fetch the local value of a key from every member of this cluster that ``query_nodes`` finds."""
+    found: dict[str, NodeValue] = {}
 
-    def on_pods(rows: list[PodStatus] | None, _error: KvnodeError | None) -> None:
-        assert rows is not None, "listing pods never fails"
+    def on_nodes(rows: list[NodeStatus] | None, _error: KvnodeError | None) -> None:
+        assert rows is not None, "listing nodes never fails"
         # Skip nodes of other clusters, which would reject the request.
-        pods = [pod for pod in rows if not pod.reachable or pod.cluster_id == node.cluster_id]
+        members = [row for row in rows if not row.reachable or row.cluster_id == node.cluster_id]
 
         def on_response(
             address: str, value: _Response[bytes | None], error: KvnodeError | None
         ) -> None:
             stored = value[1] if value is not None else None
-            found[address] = PodValue(address, stored, str(error) if error else "")
-            if len(found) == len(pods):
-                done([found[pod.address] for pod in pods], None)
+            found[address] = NodeValue(address, stored, str(error) if error else "")
+            if len(found) == len(members):
+                done([found[row.address] for row in members], None)
 
         def on_own(address: str, value: bytes | None, error: KvnodeError | None) -> None:
             on_response(address, (node.transport.hello, value), error)
 
-        for pod in pods:
-            if not pod.reachable:
-                error = PeerUnreachable(f"unreachable: {pod.error}", took_effect="no")
-                node.scheduler.call_soon(on_response, pod.address, None, error)
-            elif pod.node_id == node.raft.id:
-                _read_value(node, read, key, partial(on_own, pod.address))
+        for row in members:
+            if not row.reachable:
+                error = PeerUnreachable(f"unreachable: {row.error}", took_effect="no")
+                node.scheduler.call_soon(on_response, row.address, None, error)
+            elif row.node_id == node.raft.id:
+                _read_value(node, read, key, partial(on_own, row.address))
             else:
-                _request(node, pod.address, VALUE, key, on_response)
+                _request(node, row.address, VALUE, key, on_response)
 
-    query_pods(addresses, on_pods)
+    query_nodes(addresses, on_nodes)
 
 
 def _read_value(
