@@ -129,9 +129,10 @@ class Members:
         self.lag.learn_start()
 
     def membership_changed(self) -> None:
-        """Update the connections and the rollback detection for the log's latest membership."""
+        """Update the connections and the detectors for the log's latest membership."""
         self.peers.refresh()
         self.rollback.members_changed()
+        self.cluster_search.members_changed()
 
     def skip_to(self, snapshot: SnapshotMeta) -> None:
         """Stop waiting for the membership changes whose entries a snapshot has replaced."""

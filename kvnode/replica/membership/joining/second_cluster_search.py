@@ -65,6 +65,8 @@ class _Caller(NamedTuple):
     reported_until: float
 
 
+_NO_CALLER: Final = _Caller("", float("-inf"))
+
 STANDING: Final = PeerMethod("standing", Audience.OTHER_CLUSTERS, Standing, Standing | None)
 
 
@@ -91,7 +93,7 @@ class SecondClusterSearch:
         """The node of this cluster that last responded at each address."""
         self._rivals: dict[str, _Rival] = {}
         self._first_address = node.identity.record.first_address
-        self._caller = _Caller("", float("-inf"))
+        self._caller = _NO_CALLER
         self._queried_at: dict[str, float] = {}
         self._election_from = node.scheduler.time() if node.is_read_replica else None
         """Since when this node's cluster has had the chance to elect a leader. None on a server that has had
@@ -130,6 +132,11 @@ class SecondClusterSearch:
         self._after_round = then
         node.scheduler.call_later(STARTUP_WAIT_S, self._end_startup)
         self.poll(node.scheduler.time())
+
+    def members_changed(self) -> None:
+        """Stop reporting a caller that may have joined this cluster. If it has not, it calls again."""
+        if any(each.name == self._caller.name for each in self._node.raft.membership.members):
+            self._caller = _NO_CALLER
 
     def _end_startup(self) -> None:
         then, self._after_round = self._after_round, None
