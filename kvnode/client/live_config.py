@@ -26,7 +26,7 @@ from kvnode.client.keys import Keys
 from kvnode.client.network.requester import Requester
 from kvnode.client.origin import number_in
 from kvnode.client.releasing import best_effort
-from kvnode.client.results import parse_pairs
+from kvnode.client.results import parse_settings
 from kvnode.client.routes import blocking_query, kv_path
 from kvnode.client.upkeep.config_copy import ConfigCopy, State
 from kvnode.client.upkeep.watching import ATTEMPT_S, RETRY_S, WAIT_S
@@ -219,13 +219,7 @@ class Follower:
                 config._state, config.source = self._defaults, "defaults"
             await self._store(None)
             raise
-        pairs = parse_pairs(reply.items)
-        values = {
-            pair.key.removeprefix(prefix): pair.value.decode(errors="surrogateescape")
-            for pair in pairs
-            if pair.value or not pair.key.endswith("/")  # skip the markers of folders
-        }
-        flags = {pair.key.removeprefix(prefix): pair.flags for pair in pairs if pair.flags}
+        values, flags = parse_settings(reply.items, prefix)
         if config.error is not None:
             LOG.warning("the configuration under %r is current again", prefix)
         config._state, config.source = (values, flags), "cluster"

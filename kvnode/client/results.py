@@ -6,9 +6,9 @@ quotes a response that can contain values, because they may be secrets.
 
 from __future__ import annotations
 
-import base64
 import json
 import math
+from binascii import a2b_base64
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -196,6 +196,25 @@ def parse_pairs(body: bytes) -> tuple[KVPair, ...]:
         return tuple(parse_pair(item) for item in _array(body))
 
 
+def parse_settings(body: bytes, prefix: str) -> tuple[dict[str, str], dict[str, int]]:
+    """Parse the response to a KV read into values and nonzero flags, by names without the prefix.
+
+    Folder markers have no value. Building pairs first would take twice as long.
+    """
+    values, flags = {}, {}
+    with expecting("pairs", body, is_shown=False):
+        for item in _array(body):
+            key, value = item["Key"], item["Value"]
+            name = key.removeprefix(prefix)
+            if value or not key.endswith("/"):
+                values[name] = a2b_base64(value or "", strict_mode=True).decode(
+                    errors="surrogateescape"
+                )
+            if item["Flags"]:
+                flags[name] = int(item["Flags"])
+    return values, flags
+
+
 def parse_results(body: bytes) -> tuple[KVPair, ...]:
     """Parse the response to a committed transaction."""
     with expecting("results", body, is_shown=False):
@@ -356,7 +375,7 @@ def parse_pair(item: dict[str, Any]) -> KVPair:
     value = item["Value"]
     return KVPair(
         key=str(item["Key"]),
-        value=b"" if value is None else base64.b64decode(value, validate=True),
+        value=b"" if value is None else a2b_base64(value, strict_mode=True),
         flags=int(item["Flags"]),
         create_index=int(item["CreateIndex"]),
         modify_index=int(item["ModifyIndex"]),
