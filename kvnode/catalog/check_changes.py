@@ -10,7 +10,6 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from kvnode.scheduling.steps import Steps
-from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.encoding.catalog import Check, Service, affects_services, fold
 
 REMEMBERED_MAX: Final = 10_000
@@ -32,14 +31,10 @@ class ChangeSummary(NamedTuple):
     latest: dict[int, int]
     counts: Counter[int]
 
-    def last_index(self, catalog: CatalogReader, service: Service) -> int:
+    def last_index(self, service: Service, checks: Iterable[Check], service_index: int) -> int:
         """Return an index after which no check of an instance was added or removed, or changed its status."""
-        checks = (
-            *catalog.checks_of(service.node, ""),
-            *catalog.checks_of(service.node, service.service_id),
-        )
         # The service's index advances with every change of its checks, including the forgotten ones.
-        of_service = catalog.index(f"service.{service.name}") or self.complete_after
+        of_service = service_index or self.complete_after
         return max(
             min(of_service, self.complete_after),
             service.create_index,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
@@ -32,7 +32,11 @@ class Stabilities:
 
     def __init__(self, items: Iterable[dict[str, Any]] = ()) -> None:
         self._services: defaultdict[str, dict[tuple[str, str], Stability]] = defaultdict(dict)
+        self.statuses: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        """The number of each service's instances by status. Empty if the server does not report it."""
         for item in items:
+            if "Status" in item:
+                self.statuses[item["ServiceName"]][item["Status"]] += 1
             instances = self._services[item["ServiceName"].lower()]
             instances[item["Node"].lower(), item["ServiceID"]] = Stability(
                 item.get("UnchangedSeconds"), item.get("RecentChanges")

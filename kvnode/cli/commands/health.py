@@ -69,11 +69,11 @@ def health(
         else:
             _print_instances(found, changes)
         raise typer.Exit(int(any(instance.status == "critical" for instance in found)))
-    counts = cluster.call(lambda kv: _count(kv, consistency))
+    changes = cluster.call(lambda kv: read_stability(kv, "", stale=stale))
+    counts = changes.statuses or cluster.call(lambda kv: _count(kv, consistency))
     if not counts:  # the cluster itself is a service, so ACLs filtered the list
         fail("no service is visible to this token, which needs service:read and node:read")
     names = sorted(counts, key=lambda name: (_STATUSES.index(_worst(counts[name])), name))
-    changes = cluster.call(lambda kv: read_stability(kv, "", stale=stale))
     if output is Output.json:
         emit_json(
             [
@@ -93,7 +93,7 @@ def health(
 
 
 async def _count(kv: KvnodeClient, consistency: Consistency) -> dict[str, Counter[str]]:
-    """Count the visible instances of each service by status."""
+    """Count the visible instances of each service by status, with one request for each service."""
     names = list(await kv.services(consistency=consistency))
 
     async def count(name: str) -> Counter[str]:

@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from typer.testing import CliRunner
@@ -15,6 +16,7 @@ from kvnode.cli.app import app
 from kvnode.cli.commands.health import _without_output
 from kvnode.client import SyncKvnodeClient
 from kvnode.client.catalog_results import HealthCheck
+from kvnode.client.network.requester import Requester
 from tests.cli.shared_nodes import Run
 from tests.support.waiting import block_until
 
@@ -145,6 +147,33 @@ def test_registration_and_health_are_printed_as_json(admin: Run) -> None:
     admin("services deregister -id api")
     unknown = {"unchanged_s": None, "changes_10m": None}  # stale data would overstate the ages
     assert {"service": "api", "critical": 0, "warning": 0, "passing": 1} | unknown in summary
+
+
+def test_health_of_all_services_takes_one_request(run: Run, cluster_of_one: str) -> None:
+    with SyncKvnodeClient(cluster_of_one) as kv:
+        for node, of_node, own in (
+            ("sum1", "passing", "passing"),
+            ("sum2", "warning", "passing"),
+            ("sum3", "warning", "critical"),
+        ):
+            checks = [
+                {"Name": "host", "Status": of_node},
+                {"Name": "own", "Status": own, "ServiceID": "SUM"},
+            ]
+            entry = {"Node": node, "Address": "192.0.2.1", "Service": {"Service": "sum"}}
+            kv.request("PUT", "/v1/catalog/register", json=entry | {"Checks": checks})
+        try:
+            with mock.patch.object(
+                Requester, "request", autospec=True, side_effect=Requester.request
+            ) as sent:
+                summary = json.loads(run("health", "-o", "json").stdout)
+            one_by_one = json.loads(run("health", "--stale", "-o", "json").stdout)
+        finally:
+            for node in ("sum1", "sum2", "sum3"):
+                kv.catalog_deregister(node)
+    unknown = {"unchanged_s": None, "changes_10m": None}
+    assert (sent.call_count, [each | unknown for each in summary]) == (1, one_by_one)
+    assert {"service": "sum", "critical": 1, "warning": 1, "passing": 1} | unknown in one_by_one
 
 
 def test_flapping_check_is_visible_while_it_passes(run: Run, cluster_of_one: str) -> None:
