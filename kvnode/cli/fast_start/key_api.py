@@ -160,11 +160,11 @@ class KeyApi:
 
     def undo_if_logged(self, index: int, prefix: str) -> str:
         """Return the command that undoes a write, or an empty string. Warn if it cannot be undone."""
-        from kvnode.cli.keys.undo_hint import common_folder, kept_write, undo_of
+        from kvnode.cli.keys.undo_hint import common_folder, undo_of, undoable
 
         # The write has succeeded, so this must not fail the command.
         with suppress(KvnodeError, ValueError):
-            if index and kept_write(self._log_page(index, common_folder([prefix]))):
+            if index and undoable([self._log_page(index, common_folder([prefix]))]):
                 return undo_of([index], prefix)
         return ""
 

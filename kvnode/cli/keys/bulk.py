@@ -108,10 +108,11 @@ async def write_all(kv: KvnodeClient, items: Sequence[Item]) -> Written:
         try:
             await writer.run()
         except KvnodeError:
-            print_undo_hint(writer.indexes, folder)
+            kept = await undoable_writes(kv, writer.indexes, folder, has_failed=True)
+            print_undo_hint(kept, folder)
             raise
-    indexes = await undoable_writes(kv, writer.indexes, folder) if len(items) > 1 else None
-    return Written(None, indexes or [])
+    indexes = await undoable_writes(kv, writer.indexes, folder) if len(items) > 1 else ()
+    return Written(None, [*indexes])
 
 
 async def _write_atomically(kv: KvnodeClient, items: Sequence[Item]) -> Reply | None:

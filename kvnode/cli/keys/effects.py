@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-import math
+import asyncio
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from typing import Annotated, NamedTuple
+from functools import partial
+from typing import Annotated, Any, Final, NamedTuple
 
 import typer
 
+from kvnode.cli.concurrency import map_concurrently
 from kvnode.cli.formatting import NOTHING_CHANGED
-from kvnode.cli.keys.undo_hint import common_folder, kept_write, undo_of, warn_not_undoable
+from kvnode.cli.keys.undo_hint import common_folder, undo_of, undoable
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.differences import Difference, Plan, is_same
@@ -18,8 +20,10 @@ from kvnode.client.origin import number_in
 from kvnode.client.planning.sources import read_log_page
 from kvnode.client.results import parse_pairs
 from kvnode.client.routes import Reply, kv_path, make_query
-from kvnode.client.write_log import read_log
 from kvnode.errors import KvnodeError
+
+_LOOKUP_S: Final = 3.0
+"""How long a command that has failed, or was interrupted, waits for the history."""
 
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the changes without making them.")]
 ShowValues = Annotated[
@@ -55,34 +59,30 @@ async def effect_of(kv: KvnodeClient, reply: Reply, prefix: str = "") -> Effect 
     if not index:
         return None
     with suppress(KvnodeError):  # the write has succeeded, so this must not fail the command
-        log = await read_log_page(kv.requester, prefix, since=index - 1, after=index + 1, limit=1)
-        if write := kept_write(log):
-            return Effect(write["Created"], write["Changed"], write["Deleted"])
-        if log.get("IsComplete") and not log["Writes"]:
-            return Effect(0, 0, 0)
+        if (writes := undoable([await _log_page(kv, prefix, index)])) is not None:
+            fields = ("Created", "Changed", "Deleted")
+            return Effect(*[sum(write[field] for write in writes) for field in fields])
     return None
 
 
 async def undoable_writes(
-    kv: KvnodeClient, indexes: Collection[int], prefix: str
-) -> list[int] | None:
-    """Return the writes that have changed keys, or none unless the history has all of them.
+    kv: KvnodeClient, indexes: Collection[int], prefix: str, *, has_failed: bool = False
+) -> Collection[int]:
+    """Return the writes that have changed keys, or none, with a warning, unless the history keeps them all.
 
-    If the history has dropped one, a warning reports that they cannot be undone. Returns None if the history
-    cannot be read.
+    If the cluster does not respond, all are returned, because the undo may work once it does.
     """
-    if not indexes:
-        return []
-    folder, since, wanted = common_folder([prefix]), min(indexes) - 1, set(indexes)
-    with suppress(KvnodeError):  # the writes have succeeded, so this must not fail the command
-        if page := await read_log_page(kv.requester, folder, limit=0):
-            log = await read_log(kv.requester, folder, since, math.inf, max(indexes) + 1)
-            logged = [write.index for write in log.writes if write.index in wanted]
-            if log.is_complete or len(logged) == len(wanted):
-                return logged
-            warn_not_undoable(page)
-            return []
-    return None
+    if indexes:
+        with suppress(KvnodeError, TimeoutError):  # this must not change the command's outcome
+            async with asyncio.timeout(_LOOKUP_S if has_failed else None):
+                read = partial(_log_page, kv, common_folder([prefix]))
+                pages = await map_concurrently(read, indexes)
+            return [write["Index"] for write in undoable(pages) or ()]
+    return indexes
+
+
+async def _log_page(kv: KvnodeClient, prefix: str, index: int) -> dict[str, Any]:
+    return await read_log_page(kv.requester, prefix, since=index - 1, after=index + 1, limit=1)
 
 
 def with_effect(done: str, effect: Effect | None) -> str:

@@ -224,7 +224,9 @@ def apply_plan(cluster: ClusterAccess, plan: Plan, prefix: str, choice: Choice) 
         is_partial = so_far is not None and _written(so_far) > 0
         if so_far is not None and is_partial:
             print_message(f"stopped early: {_effect(so_far, 'wrote')}; the same command resumes")
-            print_undo_hint(so_far.indexes, prefix)
+            indexes = so_far.indexes
+            kept = cluster.call(lambda kv: undoable_writes(kv, indexes, prefix, has_failed=True))
+            print_undo_hint(kept, prefix)
         if not isinstance(error, Conflict):
             raise
         _print_some(
@@ -330,8 +332,7 @@ def restore(
 
 def undo_of_applied(cluster: ClusterAccess, applied: Applied, prefix: str) -> str:
     """Return the command that reverts an applied plan, or an empty string if the history lacks a part."""
-    writes = cluster.call(lambda kv: undoable_writes(kv, applied.indexes, prefix))
-    return undo_of(applied.indexes if writes is None else writes, prefix)
+    return undo_of(cluster.call(lambda kv: undoable_writes(kv, applied.indexes, prefix)), prefix)
 
 
 def exit_if_incomplete(applied: Applied) -> None:

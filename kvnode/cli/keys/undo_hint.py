@@ -12,8 +12,6 @@ from typing import Any, Final
 from kvnode.cli.hints import hint, warn
 from kvnode.cli.streams import print_message
 
-_SHARE: Final = 3 / 4
-"""``Undoable`` as a fraction of the history's limits."""
 _LISTED_MAX: Final = 100
 
 
@@ -65,35 +63,24 @@ def undo_of(indexes: Iterable[int], prefix: str, caution: Callable[[str], None] 
     return undo_command(",".join(parts), common_folder([prefix])) if parts else ""
 
 
-def kept_write(page: Mapping[str, Any]) -> Mapping[str, Any] | None:
-    """Return the write on a page of ``/log/`` that covers one index, or None if the history does not keep it.
+def undoable(pages: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]] | None:
+    """Return a command's writes that have changed keys, or None unless the history keeps all of them.
 
-    Warns if the write cannot be undone, or not for long. One that exceeds ``Undoable`` stays until the
-    history needs the space. One that exceeds the whole history may be listed until the next trim.
+    Each page of ``/log/`` covers the index of one write. Writes that together exceed ``Undoable`` may still
+    be listed, but only until the next trim. A warning reports that, unless the history is off or unavailable.
     """
-    limits = page.get("Undoable") or {}
-    write: Mapping[str, Any] | None = next(iter(page.get("Writes") or ()), None)
-    if write is None and page.get("IsComplete"):
-        return None
-    if write is None or any(write.get(unit, 0) * _SHARE > limits[unit] for unit in limits):
-        warn_not_undoable(page)
-        return None
-    if any(write.get(unit, 0) > limits[unit] for unit in limits):
-        warn_not_undoable(page, "may soon be impossible to undo")
-    return write
-
-
-def warn_not_undoable(page: Mapping[str, Any], verdict: str = "cannot be undone") -> None:
-    """Warn that the history does not keep a write, with the limits from a page of ``/log/``.
-
-    Nothing is reported if the history is off or the page is empty, because no undo is expected then.
-    """
-    undoable = page.get("Undoable") or {}
-    if undoable.get("Keys") and undoable.get("Bytes"):
+    writes = [write for page in pages for write in page.get("Writes") or ()]
+    limits = pages[0].get("Undoable") or {}
+    has_all = all(page.get("Writes") or page.get("IsComplete") for page in pages)
+    fits = all(sum(write.get(unit, 0) for write in writes) <= limits[unit] for unit in limits)
+    if has_all and fits:
+        return writes
+    if all(pages) and limits.get("Keys") and limits.get("Bytes"):
         warn(
-            f"this {verdict}: the history keeps writes of up to "
-            f"{undoable['Keys']} keys and {undoable['Bytes']} bytes"
+            "this cannot be undone: the history keeps writes of up to "
+            f"{limits['Keys']} keys and {limits['Bytes']} bytes"
         )
+    return None
 
 
 def print_undo_hint(indexes: Iterable[int], prefix: str) -> None:

@@ -10,6 +10,7 @@ from typer.testing import CliRunner
 
 from kvnode.cli.app import app
 from kvnode.cli.consul import main as consul
+from kvnode.cli.keys.undo_hint import undoable
 from tests.cli.shared_nodes import Run
 from tests.cli.writes import undo_line
 from tests.support.processes import Agent
@@ -162,12 +163,8 @@ def test_write_that_is_too_large_for_the_history_has_a_warning_and_no_undo(
     kept = messages(200, *delete)
     assert ("to undo" in kept, "warning" in kept) == (True, False)
     assert "cannot" not in messages(2000, "delete", "--recurse", "none/")
-    # The history has this write until it needs the space.
-    brief = json.loads(messages(32_000, *delete, "-o", "json"))
-    assert brief["hints"] == [f"warning: this may soon be impossible to undo: {limits}"]
-    assert CliRunner().invoke(app, brief["undo"].split()[1:], env=env).exit_code == 0
-    assert json.loads(fetch(f"{node.url}/v1/kv/a/?keys")) == ["a/1", "a/2"]
     for output in (
+        messages(32_000, *delete),  # it stays only until the history needs the space
         messages(60_000, *delete),  # it is recorded, and dropped by the next trim
         messages(100_000, *delete),
         messages(100_000, "txn", stdin="delete-tree a/"),
@@ -178,3 +175,12 @@ def test_write_that_is_too_large_for_the_history_has_a_warning_and_no_undo(
         assert (warning in output, "to undo" in output) == (True, False), output
     result = json.loads(messages(100_000, *delete, "-o", "json"))
     assert (result["hints"], "undo" in result) == ([f"warning: {warning}"], False)
+
+
+@pytest.mark.parametrize(("count", "is_kept"), [(3, True), (4, False)])
+def test_batches_count_together_toward_what_the_history_keeps(
+    capsys: pytest.CaptureFixture[str], count: int, is_kept: bool
+) -> None:
+    page = {"Undoable": {"Keys": 30, "Bytes": 9000}, "Writes": [{"Keys": 10, "Bytes": 1000}]}
+    assert (undoable([page] * count) is not None) == is_kept
+    assert ("cannot be undone" in capsys.readouterr().err) != is_kept
