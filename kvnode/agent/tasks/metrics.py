@@ -1,10 +1,11 @@
-"""The metrics of the disk, memory, Raft and the peer transport. Values are read at each scrape."""
+"""The metrics of the CPU, the disk, memory, Raft and the peer transport. Values are read at each scrape."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from time import thread_time
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
@@ -15,6 +16,7 @@ from kvnode.disk.journal import ThreadJournal
 from kvnode.disk.rocks import RocksEngine
 from kvnode.errors import KvnodeError
 from kvnode.http.metrics import histogram_family
+from kvnode.process.cpu_wait import cpu_wait_s
 from kvnode.replica.replica import Replica
 from kvnode.transport.metrics import TransportMetrics
 
@@ -53,6 +55,7 @@ class NodeCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield the current metrics."""
+        yield from _loop_cpu()
         yield from self._raft()
         yield from self._disk()
         yield self._memory()
@@ -178,6 +181,21 @@ class NodeCollector(Collector):
             "kvnode_peer_rtt_seconds", "Round-trip time of the last ping, or 0.", labels=("peer",)
         )
         yield _filled(rtt, ((node, found.rtt_s) for node, found in peers))
+
+
+def _loop_cpu() -> Iterator[Metric]:
+    """Yield the times of the event loop's thread, which is the one that serves a scrape."""
+    yield CounterMetricFamily(
+        "kvnode_loop_cpu_seconds",
+        "CPU time of the event loop, which can use at most one core.",
+        value=thread_time(),
+    )
+    if (waited_s := cpu_wait_s()) is not None:
+        yield CounterMetricFamily(
+            "kvnode_loop_cpu_wait_seconds",
+            "Time for which the event loop had work but no core. Linux only.",
+            value=waited_s,
+        )
 
 
 def engine_of(replica: Replica) -> RocksEngine:

@@ -130,6 +130,7 @@ def test_the_metrics_show_disk_memory_and_peers(start: Start) -> None:
         text = response.read().decode()
     values = dict(line.rsplit(" ", 1) for line in text.splitlines() if not line.startswith("#"))
     assert float(values["kvnode_log_syncs_total"]) >= 1
+    assert float(values["kvnode_loop_cpu_seconds_total"]) > 0
     assert float(values["kvnode_volume_free_bytes"]) > 0
     for part in ("log", "write_buffers", "block_cache", "tables"):
         assert float(values[f'kvnode_memory_bytes{{part="{part}"}}']) >= 0
