@@ -54,6 +54,7 @@ class BenchConnection(asyncio.Protocol):
         """The number of consecutive failures."""
         self._whole_body = False
         self._closed = False
+        self._base_path = self._headers = ""
 
     async def is_open(self) -> bool:
         """Connect if necessary. Return False on failure; the next call tries the next address."""
@@ -70,7 +71,9 @@ class BenchConnection(asyncio.Protocol):
                     cast("str", address.host),
                     cast("int", address.port),
                     ssl=self._plan.ssl if secure else None,
-                    server_hostname=(self._plan.server_name or address.host) if secure else None,
+                    server_hostname=(self._plan.tls.server_name or address.host)
+                    if secure
+                    else None,
                 )
         except OSError as error:  # includes TimeoutError
             self._failed(error.strerror or "cannot connect")
@@ -99,14 +102,15 @@ class BenchConnection(asyncio.Protocol):
     def _address(self) -> URL:
         return self._plan.addresses[self._target % len(self._plan.addresses)]
 
-    def _head(self, method: str, path: str, body: bytes | None) -> bytes:
+    def _common_headers(self) -> str:
         address = self._address
-        target = address.raw_path.rstrip("/") + path
-        head = f"{method} {target} HTTP/1.1\r\nHost: {address.authority}\r\n"
+        headers = {"Host": address.authority, **self._plan.headers.get(address, {})}
         if self._plan.token:
-            head += f"X-Consul-Token: {self._plan.token}\r\n"
-        for name, value in self._plan.headers.items():
-            head += f"{name}: {value}\r\n"
+            headers["X-Consul-Token"] = self._plan.token
+        return "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+
+    def _head(self, method: str, path: str, body: bytes | None) -> bytes:
+        head = f"{method} {self._base_path}{path} HTTP/1.1\r\n{self._headers}"
         if body is not None:
             head += f"Content-Length: {len(body)}\r\n"
         return (head + "\r\n").encode()
@@ -127,6 +131,8 @@ class BenchConnection(asyncio.Protocol):
         self._closed = False
         self._parser = httptools.HttpResponseParser(self)
         self._reset_response()
+        self._base_path = self._address.raw_path.rstrip("/")
+        self._headers = self._common_headers()
 
     def data_received(self, data: bytes) -> None:
         """Feed the parser, which calls the ``on_…`` methods."""

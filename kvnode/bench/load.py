@@ -20,8 +20,17 @@ from kvnode.bench.plan import BenchPlan, Operation, RequestOutcome
 from kvnode.bench.results import Results
 from kvnode.errors import BadRequest, PeerUnreachable
 
-_FINAL_STATUSES: Final = frozenset({400, 403, 413, 414, 431})
-"""The request is invalid, denied or too large, so a retry would be rejected too."""
+_FINAL_STATUSES: Final = frozenset({*range(300, 500), 501}) - {408, 425, 429}
+"""The request is redirected, invalid or denied, so a retry would be rejected too."""
+_PROXY_ADVICE: Final = {
+    **dict.fromkeys((301, 302, 303, 307, 308), "use the address to which the proxy redirects"),
+    **dict.fromkeys(
+        (401, 407), "set KVNODE_HTTP_AUTH to the user:password that the proxy requires"
+    ),
+    405: "let the proxy pass GET, PUT and DELETE, or use the nodes' own addresses",
+}
+_RETRY_RATE_MAX: Final = 100.0
+"""The retries per second of all connections outside the measurement, unless the plan's rate is lower."""
 _CONSUL_LINK: Final = re.compile(rb" See https://\S+")
 """It would displace the name of the setting from the shortened message of a 413."""
 _RETRY_AFTER_PAUSE_S: Final = 0.1
@@ -52,8 +61,8 @@ class BenchmarkRun:
         self.is_stopped = False
         self.fill_s = max(30.0, plan.timeout_s * 3)
         self._owns_keys = False
-        self._was_denied = False
-        """Whether the ACLs denied every request of the last ``_send_all``, which then had no effect."""
+        self._statuses: set[int] = set()
+        """The statuses of all responses in the last ``_send_all``."""
         self._end = 0.0
 
     async def fill(self) -> None:
@@ -83,6 +92,11 @@ class BenchmarkRun:
                 "service instances could be registered",
                 "a --mix without health and register",
             )
+
+    @property
+    def _was_denied(self) -> bool:
+        """Whether the ACLs or a proxy denied all of the last requests, which then had no effect."""
+        return bool(self._statuses) and self._statuses <= {403, *_PROXY_ADVICE}
 
     async def _create_session(self) -> None:
         """Use the server's node, or the run's own if the token may not touch the sessions of others."""
@@ -117,7 +131,10 @@ class BenchmarkRun:
 
     def _require(self, done: int, needed: int, what: str, alternative: str) -> None:
         if done < needed:
-            advice = f"; use {alternative}, or another token" if self._was_denied else ""
+            remedies = {_PROXY_ADVICE[each] for each in self._statuses & _PROXY_ADVICE.keys()}
+            if self._statuses == {403}:
+                remedies.add(f"use {alternative}, or another token")
+            advice = "".join(f"; {remedy}" for remedy in sorted(remedies))
             raise PeerUnreachable(
                 f"only {done} of {needed} {what} before the load: "
                 f"{self.results.summarize_reasons() or 'no node responded'}{advice}"
@@ -232,6 +249,13 @@ class BenchmarkRun:
         responses: dict[int, BenchResponse] = {}
         statuses: set[int] = set()
         end = monotonic() + self.fill_s
+        retry_turn = asyncio.Lock()
+        retry_interval_s = 1 / max(1, min(self.plan.rate or _RETRY_RATE_MAX, _RETRY_RATE_MAX))
+
+        async def wait_to_retry() -> None:
+            async with retry_turn:
+                if monotonic() < end and not (patient and self.is_stopped):
+                    await asyncio.sleep(retry_interval_s)
 
         async def work(client: BenchClient) -> None:
             nonlocal end
@@ -254,12 +278,13 @@ class BenchmarkRun:
                     await self._note_failure(response)
                     if response.status in _FINAL_STATUSES:
                         return
+                    await wait_to_retry()
 
         self.progress = f"0 of {count:,} {label}"
         with self._clients() as clients:
             await asyncio.gather(*map(work, clients))
         self.progress = ""
-        self._was_denied = statuses == {403}
+        self._statuses = statuses
         return responses
 
     async def _mix(self, began: float, client: BenchClient) -> None:
@@ -294,7 +319,7 @@ class BenchmarkRun:
 
     async def _note_failure(self, response: BenchResponse) -> None:
         if response.status:
-            text = _CONSUL_LINK.sub(b"", response.body)[:200].decode(errors="replace").strip()
-            self.results.note_reason(f"{response.status} {text}")
+            text = _CONSUL_LINK.sub(b"", response.body)[:200].decode(errors="replace")
+            self.results.note_reason(" ".join([str(response.status), *text.split()]))
             if response.retry_later:
                 await asyncio.sleep(_RETRY_AFTER_PAUSE_S)

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, fields
 from enum import Enum
+from functools import partial
 from typing import Final
 
 from yarl import URL
 
+from kvnode.client.tls import ClientTls
 from kvnode.errors import BadRequest
-from kvnode.tls.ssl_context import trusting_context
 
 VALUE_BYTES_MIN: Final = 24
 """The space that a value needs to identify its write."""
@@ -78,13 +79,13 @@ class BenchPlan:
     value_bytes: int = 100
     prefix: str = "kvnode-bench/"
     timeout_s: float = 10.0
+    tls: ClientTls = field(default_factory=ClientTls)
     ssl: ssl.SSLContext | None = None
-    server_name: str = ""
-    """The name to verify certificates against. Empty means the host in the address."""
+    """Built from ``tls`` if an address needs it."""
     token: str = field(default="", repr=False)
     """The ACL token that every request carries."""
-    headers: dict[str, str] = field(default_factory=dict, repr=False)
-    """Further headers of every request, such as the credentials for a proxy."""
+    headers: Mapping[URL, Mapping[str, str]] = field(default_factory=dict, repr=False)
+    """Further headers of the requests to each address, such as the credentials for a proxy."""
     seed: int = 0
 
     def __post_init__(self) -> None:
@@ -96,7 +97,7 @@ class BenchPlan:
         if not self.addresses:
             raise BadRequest("no address given")
         if self.ssl is None and any(url.scheme == "https" for url in self.addresses):
-            object.__setattr__(self, "ssl", trusting_context())
+            object.__setattr__(self, "ssl", self.tls.context())
         if not self.token.isprintable():
             raise BadRequest("the ACL token contains a control character")
         if not any(self.mix.values()) or min(self.mix.values()) < 0:
@@ -111,3 +112,8 @@ class BenchPlan:
             )
         if not self.prefix or self.prefix.startswith("/"):
             raise BadRequest("the prefix must not be empty or begin with a slash")
+
+    def __reduce__(self) -> tuple[Callable[[], BenchPlan], tuple[()]]:
+        """Omit the SSL context, which cannot be pickled."""
+        values = {each.name: getattr(self, each.name) for each in fields(self)}
+        return partial(BenchPlan, **values | {"ssl": None}), ()

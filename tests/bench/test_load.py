@@ -322,3 +322,34 @@ async def test_denied_setup_names_an_option_and_leaves_nothing(
         assert re.findall(r"--\w+", str(raised.value)) == option.split()
         assert bool(await load.clean()) == (status == 500)
         assert not store.data
+
+
+@pytest.mark.parametrize(
+    ("methods", "status", "advice"),
+    [
+        ("GET PUT", 401, "KVNODE_HTTP_AUTH"),
+        ("PUT", 405, "pass GET, PUT"),
+        ("GET", 302, "redirects"),
+    ],
+)
+async def test_rejection_by_a_proxy_is_not_retried(methods: str, status: int, advice: str) -> None:
+    async with fake_store() as (store, url):
+        store.override = lambda request, _: (
+            web.Response(status=status, text="<p>\nNo</p>") if request.method in methods else None
+        )
+        load = BenchmarkRun(plan(url, "put", rate=20))
+        with pytest.raises(PeerUnreachable, match=rf"{status} <p> No</p> \(4\); .*{advice}"):
+            await load.fill()
+        assert await load.clean() == []
+    assert store.requests == 4 + 12 * ("GET" not in methods)
+
+
+@pytest.mark.parametrize(("rate", "retries_per_second"), [(20, 20), (0, 100)])
+async def test_retries_keep_to_the_rate(rate: int, retries_per_second: int) -> None:
+    async with fake_store() as (store, url):
+        store.override = lambda *_: web.Response(status=502)
+        load = BenchmarkRun(plan(url, "put", rate=rate))
+        load.fill_s = 2
+        with pytest.raises(PeerUnreachable, match="502"):
+            await load.fill()
+    assert 4 < store.requests <= 4 + 2 * retries_per_second

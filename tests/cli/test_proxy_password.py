@@ -92,6 +92,16 @@ def test_full_commands_send_the_password(variables: Variables, tmp_path: Path) -
         assert done.exit_code == 0, done.output
 
 
+def test_bench_sends_the_password_of_the_address(cluster_of_one: str) -> None:
+    expected = f"Basic {b64encode('ada:sésame@'.encode('latin-1')).decode()}"
+    with proxied(cluster_of_one, "", authorization=expected) as url:
+        address = url.replace("//", "//ada:s%C3%A9same%40@")
+        words = ("bench", "-d", "0.2", "-c", "2", "--keys", "4", "-o", "json")
+        done = run({"KVNODE_HTTP_ADDR": address, "KVNODE_HTTP_AUTH": "bob:other"}, *words)
+    assert done.exit_code == 0, done.output
+    assert "ada:" not in done.output
+
+
 def test_debug_bundle_lacks_the_password(variables: Variables, tmp_path: Path) -> None:
     bundle = tmp_path / "bundle.tar.gz"
     assert run(variables, "debug", "--duration", "1", str(bundle)).exit_code == 0

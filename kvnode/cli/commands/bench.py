@@ -10,6 +10,7 @@ from functools import partial
 from typing import Annotated, Any
 
 import typer
+from yarl import URL
 
 from kvnode.bench.capacity import CapacitySearch, RateStep
 from kvnode.bench.experiment import Experiment
@@ -155,10 +156,11 @@ def bench(
         raise BadRequest(f"--html: {html} cannot be written; check its directory and permissions")
     if max_rate and not find_capacity:
         raise BadRequest("--max-rate limits --find-capacity; for a single run, use --rate")
+    urls = [*map(base_url, cluster.addresses)]
     plan = BenchPlan(
-        addresses=[base_url(part).with_user(None) for part in cluster.addresses],
+        addresses=[url.with_user(None) for url in urls],
+        tls=cluster.tls,
         ssl=cluster.tls.context(),
-        server_name=cluster.tls.server_name,
         mix=parse_mix(mix),
         connections=connections,
         duration_s=duration_s * rounds,
@@ -169,7 +171,7 @@ def bench(
         prefix=prefix,
         timeout_s=timeout,
         token=cluster.token,
-        headers=basic_authorization(cluster.http_auth),
+        headers={url.with_user(None): _authorization(url, cluster.http_auth) for url in urls},
         seed=seed,
     )
     thresholds = [*map(Threshold.parse, threshold or ())]
@@ -187,6 +189,14 @@ def bench(
         fail("interrupted" + ("; the keys were not verified" if verify else ""), code=code)
     if code:
         raise typer.Exit(code)
+
+
+def _authorization(url: URL, http_auth: str) -> dict[str, str]:
+    """Prefer the password in the address, and send it in Latin-1, as the client does."""
+    if url.user or url.password:
+        credentials = f"{url.user or ''}:{url.password or ''}".encode("latin-1", errors="replace")
+        http_auth = credentials.decode(errors="surrogateescape")
+    return basic_authorization(http_auth)
 
 
 def parse_mix(text: str) -> dict[Operation, int]:
