@@ -18,6 +18,7 @@ from typer.main import get_command
 from kvnode.cli.app import app
 from kvnode.cli.connection import CONNECTION_OPTIONS
 from kvnode.cli.help import choices, default_of, placeholders, split_description
+from kvnode.cli.keys.moments import FORMS
 from scripts.wrapping import wrap
 
 _INTRODUCTION = """\
@@ -48,7 +49,9 @@ If a proxy requires HTTP Basic authentication, set `KVNODE_HTTP_AUTH` or `CONSUL
 another cluster such as that of `--from`. Redirects are not followed.
 """
 
-_EXAMPLES_MAX: Final = 2
+_BEYOND_USAGE: Final = re.compile(r" -(?!o json|-output json)|[@|>]")
+"""An option other than the output format, or shell syntax. An example with neither repeats the usage line."""
+_MOMENT: Final = "an index or a [time](../operations/undo.md#times)"
 
 
 class _Parameter(NamedTuple):
@@ -78,7 +81,7 @@ def markdown() -> str:
         if len(names) > 1:
             parts.append(f"## {title}\n")
         if shared:
-            parts += ["Shared by several of these commands:\n", _list(shared)]
+            parts += ["Shared parameters:\n", _list(shared)]
         for name in names:
             parts += [
                 f"{level} {name}\n",
@@ -86,6 +89,12 @@ def markdown() -> str:
             ]
     index = f"{wrap(', '.join(links))}\n"
     return "\n".join([_INTRODUCTION, index, _CONNECTION, _list(connection), *parts])
+
+
+def all_examples() -> list[str]:
+    """Return the examples of all help texts, including those that the page omits."""
+    commands = _commands(get_command(app), "kvnode")
+    return [each for _, command in commands for each in split_description(command)[1]]
 
 
 def _repeated(parameters: Iterable[_Parameter]) -> list[_Parameter]:
@@ -122,8 +131,9 @@ def _section(
     ]
     if items := _list(own) + (f"{wrap('- Shared: ' + ', '.join(names))}\n" if names else ""):
         yield items
-    if examples := [example for example in examples if example != name][:_EXAMPLES_MAX]:
-        yield "\n".join(["```text", *examples, "```\n"])
+    examples = [each for each in examples if each != name]
+    if examples and _BEYOND_USAGE.search(examples[0]):
+        yield f"```text\n{examples[0]}\n```\n"
 
 
 def _parameters(command: Any, only: Container[str] | None = None) -> Iterator[_Parameter]:
@@ -152,7 +162,7 @@ def _spelling(param: Any) -> str:
 
 
 def _description(param: Any, hint: Any) -> str:
-    sentences = [_escaped(param.help or "")]
+    sentences = [_escaped(param.help or "").replace(FORMS, _MOMENT)]
     if values := choices(hint):
         sentences.append(f"One of {', '.join(f'`{each}`' for each in values)}.")
     if default := default_of(param):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from importlib import import_module
 from pathlib import Path
@@ -27,6 +28,17 @@ and the public warnings.
 """
 
 
+def _linked(remedy: str) -> str:
+    """Turn each path in the manual, with the heading that may precede it, into a link."""
+
+    def link(found: re.Match[str]) -> str:
+        heading, path = found.groups()
+        anchor = "#" + heading.lower().replace(" ", "-") if heading else ""
+        return f"[{heading or path}](../{path}{anchor})"
+
+    return re.sub(r"(?:(?<=\w )([A-Z][\w ]+) in )?docs/([\w/-]+\.md)", link, remedy)
+
+
 def page() -> str:
     """Return the page."""
     import_module("kvnode.agent.agent")  # it imports every module that declares a condition
@@ -35,7 +47,7 @@ def page() -> str:
     )
     return _HEAD + "".join(
         f"| `{each.code}` | {each.severity} | {'yes' if each.is_public else 'no'} | "
-        f"{each.meaning} | {each.remedy} |\n"
+        f"{each.meaning} | {_linked(each.remedy)} |\n"
         for each in conditions
     )
 

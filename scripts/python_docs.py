@@ -43,11 +43,11 @@ def call(name: str, function: Any) -> str:
     return f"`{prefix}{name}({', '.join(words)})`"
 
 
-def members(cls: type) -> tuple[list[str], dict[str, str]]:
-    """Return the public attributes of a class, and a list item for each of its methods."""
+def members(cls: type, listed_base: type) -> tuple[list[str], dict[str, str]]:
+    """Return the public attributes that a class adds to a base, and a list item for each such method."""
     attributes, rows = [], {}
     for base in reversed(cls.__mro__):
-        if not base.__module__.startswith("kvnode"):
+        if not base.__module__.startswith("kvnode") or base in listed_base.__mro__:
             continue
         assigned = re.findall(r"self\.(\w+)(?::.*)? = ", inspect.getsource(base))
         attributes += [*inspect.get_annotations(base), *assigned]
@@ -62,12 +62,14 @@ def members(cls: type) -> tuple[list[str], dict[str, str]]:
     ], rows
 
 
-def describe_class(name: str, cls: type) -> Iterator[str]:
-    """Yield the lines about a class."""
-    attributes, rows = members(cls)
+def describe_class(name: str, cls: type, public: list[object]) -> Iterator[str]:
+    """Yield the lines about a class, without the members that it inherits from a ``public`` class."""
+    base = next((each for each in cls.__mro__[1:] if each in public), object)
+    attributes, rows = members(cls, base)
+    extends = "" if base is object else f" Extends `{base.__name__}`."
     title = call(name, cls) if CONSTRUCTED.fullmatch(name) else f"`{name}`"
     listed = ", ".join(f"`{attribute}`" for attribute in attributes)
-    yield f"- **{title}**: {summary(cls)}" + (f" Attributes: {listed}." if listed else "")
+    yield f"- **{title}**: {summary(cls)}{extends}" + (f" Attributes: {listed}." if listed else "")
     if rows and not re.fullmatch(r"Sync(KvnodeClient|\w+Handle)", name):  # as without "Sync"
         yield from rows.values()
 
@@ -81,10 +83,11 @@ def page() -> str:
             k for k, v in vars(module).items() if getattr(v, "__module__", "") == module.__name__
         ]
         names = [name for name in getattr(module, "__all__", own) if name[0] != "_"]
+        public = [getattr(module, name) for name in names]
         for name in sorted(names, key=lambda name: name != "KvnodeClient"):
             thing = getattr(module, name)
             if isinstance(thing, type):
-                lines += map(wrap, describe_class(name, thing))
+                lines += map(wrap, describe_class(name, thing, public))
             elif inspect.isfunction(thing):
                 lines.append(wrap(f"- **{call(name, thing)}**: {summary(thing)}"))
     return "\n".join([HEADER.rstrip(), *lines]) + "\n"

@@ -18,7 +18,9 @@ from kvnode.http.routes.table import build_routes
 from kvnode.net.error_codes import DESCRIPTIONS, ERROR_HEADER, REASON_DESCRIPTIONS, REASON_HEADER
 from scripts.wrapping import wrap
 
-_GROUPS: Final = {"blocking": {"index", "wait"}, "read modes": {"consistent", "stale", "max_stale"}}
+_READ_MODES: Final = {"consistent", "stale", "max_stale"}
+_INTERNAL: Final = "/ui/api/"
+_GROUPS: Final = {"blocking": {"index", "wait", *_READ_MODES}, "read modes": _READ_MODES}
 _UNLISTED: Final = {"dc", "pretty"}
 _USUAL_ROUTES_MIN: Final = 4
 
@@ -30,8 +32,9 @@ _INTRODUCTION = """\
 The [HTTP API reference](api.md) explains the routes and their responses. `GET /openapi.json` returns this
 list as an OpenAPI document, with the schemas of request and response bodies.
 
-The [parameters](#parameters) follow each route in parentheses. *Blocking* stands for `index` and `wait`, and
-*read modes* for `consistent`, `stale` and `max_stale`. Most routes under `/v1` also take `dc` and `pretty`.
+The [parameters](#parameters) follow each route in parentheses. *Read modes* stands for `consistent`, `stale`
+and `max_stale`, and *blocking* for those with `index` and `wait`. Most routes under `/v1` also take `dc` and
+`pretty`. The web UI's [internal routes](api/web-ui.md) are omitted.
 """
 
 _ERROR_CODES = f"""
@@ -69,21 +72,23 @@ def document() -> dict[str, Any]:
 def lines() -> Iterator[str]:
     """Return the page's lines."""
     yield from (*_INTRODUCTION.splitlines(), "")
-    # The methods of a path that behave alike share an item.
-    methods: dict[tuple[str, str], list[str]] = {}
+    # The methods and paths that behave alike share an item.
+    items: dict[str, dict[str, list[str]]] = {}
     requests: dict[str, dict[str, list[str]]] = {}
     for path, operations in document()["paths"].items():
         display_path = path.replace("{", "<").replace("}", ">")
         for method, operation in operations.items():
-            if method == "parameters":
+            if method == "parameters" or path.startswith(_INTERNAL):
                 continue
-            methods.setdefault((display_path, _summary(operation)), []).append(method.upper())
+            paths = items.setdefault(_summary(operation), {})
+            paths.setdefault(display_path, []).append(method.upper())
             for parameter in operation["parameters"]:
                 meanings = requests.setdefault(parameter["name"], {})
                 users = meanings.setdefault(parameter["description"], [])
                 users.append(f"`{method.upper()} {display_path}`")
-    for (path, summary), names in methods.items():
-        yield from wrap(f"- `{'/'.join(names)} {path}`: {summary}").splitlines()
+    for summary, paths in items.items():
+        routes = ", ".join(f"`{'/'.join(names)} {path}`" for path, names in paths.items())
+        yield from wrap(f"- {routes}: {summary}").splitlines()
     yield from ("", "## Parameters", "")
     for name, meanings in sorted(requests.items()):
         yield from _parameter_lines(name, meanings)

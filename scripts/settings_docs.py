@@ -35,16 +35,16 @@ precedence is flags, variables, files, defaults. A setting's default and range a
   setting's unit.
 - Whitespace, a byte order mark and quotes around a value are stripped. Files can be UTF-8 or UTF-16.
 - An entry ends with the equivalent Consul flags and keys. Other Consul options are logged as
-  `flag_ignored` or `member_ignored`. One is a startup error only if ignoring it would widen access: see
-  [Security](../operations/security.md#consuls-security-settings). As in Consul, lists from several files are
-  concatenated.
+  `flag_ignored` or `member_ignored`, except some
+  [security settings](../operations/security.md#consuls-security-settings). As in Consul, lists from several
+  files are concatenated.
 - `CONSUL_LOCAL_CONFIG`, `CONSUL_BIND_INTERFACE` and `CONSUL_CLIENT_INTERFACE` work as in Consul's image.
   kvnode's image also has its [other variables](../operations/docker.md#directories-and-variables).
 - An address can contain IPv4 templates such as `{{ GetPrivateIP }}`, `{{ GetInterfaceIP "eth0" }}` or
   `{{ GetAllInterfaces | include "network" "10.0.0.0/8" | attr "address" }}`.
-- If a value is invalid, the node exits with 2 and an error that begins with the setting's name. An
-  unknown key or variable is a warning, unless it resembles a security setting that is not in effect, such as
-  `acls.enabled`. That stops the node too. `kvnode validate FILE` lists every problem without starting a node.
+- If a value is invalid, or an unknown name resembles a security setting that is not in effect, such as
+  `acls.enabled`, the node exits with 2. Other unknown keys and variables are warnings. `kvnode validate FILE`
+  lists every problem.
 - Files can also define services and checks: see [the catalog](api/catalog.md#from-configuration-files).
 - SIGHUP reloads [some settings](../operations/hosts.md#signals-and-exit-codes). Changes to certificates and
   the peer secret file are also detected within seconds. Every other change requires a restart.

@@ -19,6 +19,7 @@ from kvnode.cli.app import app
 from kvnode.config.flags import read_flags
 from kvnode.config.notices import ConfigNotices
 from kvnode.errors import SettingError
+from scripts.cli_docs import all_examples
 from tests.support.procedures import BLOCK
 
 ROOT: Final = Path(__file__).parents[2]
@@ -132,6 +133,12 @@ def test_documented_commands_parse() -> None:
     assert sum(len(list(command_lines(text))) for text in pages.values()) > 500
     wrong = [f"{name}: {each}" for name, text in pages.items() for each in problems(text)]
     assert not wrong, "\n".join(wrong)
+
+
+def test_examples_of_the_help_texts_parse() -> None:
+    examples = all_examples()
+    assert len(examples) > 100
+    assert problems("\n".join(["```sh", *examples, "```"])) == []
 
 
 @pytest.mark.parametrize(
