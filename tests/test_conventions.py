@@ -361,7 +361,7 @@ def test_files_and_names_in_documents_exist() -> None:
     for path in (path for path in FILES if path.suffix == ".md"):
         text = path.read_text()
         for docstrings, names in re.findall(
-            r"(?<![\w./*:-])((?:[\w-]+/)+[\w-]+\.py)\b`?((?: `[\w.]+`)*)", text
+            r"(?<![\w./*:-])((?:[\w-]+/)+[\w-]+\.py)\b`?((?: `[\w.]+`| \| `test_\w+`)*)", text
         ):
             places = [below / docstrings for below in (ROOT, PACKAGE, path.parent)]
             source = next((place.read_text() for place in places if place.is_file()), "")
