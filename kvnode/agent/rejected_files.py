@@ -7,11 +7,10 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvnode.agent.startup.plain_port import plain_port_problems
-from kvnode.agent.startup.preflight import file_problems, value_problems
+from kvnode.agent.startup.preflight import check_files, value_problems
 from kvnode.agent.tasks.security import peer_name_error, tls_files
 from kvnode.conditions import Severity, declare
-from kvnode.config import Config, LoadedConfig, SettingError
-from kvnode.tls.contexts import build
+from kvnode.config import Config, LoadedConfig
 
 RELOAD_REFUSED: Final = declare(
     "reload_refused",
@@ -37,7 +36,7 @@ def start_errors(running: Config, loaded: LoadedConfig, host_for_peers: str = ""
     config = loaded.config
     errors = value_problems(loaded._replace(definitions=())) + plain_port_problems(config)
     if _security_of(config) != _security_of(running):
-        errors += file_problems(config) or _name_problems(config, host_for_peers)
+        errors += _file_errors(config, host_for_peers)
     if path := config.peer_secret_file:  # it may be the secret itself
         errors = [error.replace(f"cannot read {path}:", "cannot read it:") for error in errors]
     return errors
@@ -47,13 +46,10 @@ def _security_of(config: Config) -> object:
     return tls_files(config), config.tls_server_name, config.peer_secret_file
 
 
-def _name_problems(config: Config, host_for_peers: str) -> list[str]:
-    if not (config.tls_cert_file and host_for_peers):
-        return []
-    try:
-        leaf = build(tls_files(config)).leaf
-    except SettingError as error:  # the files have changed since ``file_problems``
-        return [str(error)]
+def _file_errors(config: Config, host_for_peers: str) -> list[str]:
+    problems, leaf = check_files(config)
+    if problems or leaf is None or not host_for_peers:
+        return problems
     name_error = peer_name_error(config, leaf, config.tls_server_name or host_for_peers)
     return [name_error] if name_error else []
 

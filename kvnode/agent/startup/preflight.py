@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from typing import NamedTuple
 
 from kvnode.agent.checks.placeholders import placeholders_in
 from kvnode.agent.checks.scripts import Scripts
@@ -13,7 +14,7 @@ from kvnode.config import Config, LoadedConfig
 from kvnode.config.notices import ConfigNotices
 from kvnode.discovery.retry_join import parse_retry_join
 from kvnode.errors import BadRequest, SettingError
-from kvnode.tls.contexts import build
+from kvnode.tls.contexts import LeafCertificate, build
 from kvnode.tls.expiry import expiry_warning
 
 
@@ -45,26 +46,30 @@ def value_problems(loaded: LoadedConfig) -> list[str]:
     return findings.errors
 
 
-def file_problems(config: Config) -> list[str]:
-    """Return a message for each certificate or secret file that is unusable on this host."""
-    findings = ConfigNotices()
+class CheckedFiles(NamedTuple):
+    """The result of loading a node's certificate and secret on this host."""
+
+    problems: list[str]
+    """A message for each file that is unusable."""
+    leaf: LeafCertificate | None
+    """The node's certificate, if it has a usable one."""
+
+
+def check_files(config: Config) -> CheckedFiles:
+    """Load the certificate and the peer secret as a starting node does."""
+    findings, leaf = ConfigNotices(), None
     if config.tls_cert_file and config.tls_key_file:
         with findings.collecting():
-            build(tls_files(config))
+            leaf = build(tls_files(config)).leaf
     if config.peer_secret_file:
         with findings.collecting():
             read_secrets(config)
-    return [f"a node would not start on this host: {error}" for error in findings.errors]
+    problems = [f"a node would not start on this host: {error}" for error in findings.errors]
+    return CheckedFiles(problems, leaf)
 
 
-def certificate_warnings(config: Config) -> list[str]:
+def certificate_warnings(config: Config, leaf: LeafCertificate) -> list[str]:
     """Return messages about the certificate's dates and its name for peers. A node starts nevertheless."""
-    if not (config.tls_cert_file and config.tls_key_file):
-        return []
-    try:
-        leaf = build(tls_files(config)).leaf
-    except SettingError:
-        return []  # ``file_problems`` reports it
     expiry = expiry_warning(leaf, time.time())
     warnings = [f"{config.tls_cert_file}: {expiry}"] if expiry else []
     name = _configured_peer_name(config)

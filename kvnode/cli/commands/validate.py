@@ -34,7 +34,7 @@ def validate(
     Examples: kvnode validate /etc/kvnode/kvnode.toml
     """
     from kvnode.agent.startup.plain_port import plain_port_problems
-    from kvnode.agent.startup.preflight import certificate_warnings, file_problems, value_problems
+    from kvnode.agent.startup.preflight import certificate_warnings, check_files, value_problems
     from kvnode.agent.startup.private_node import membership_problems
     from kvnode.config.invocation import ENTRY_POINT, Invocation
     from kvnode.config.loading import load_with_errors
@@ -50,12 +50,13 @@ def validate(
     errors += membership_problems(loaded.config) + plain_port_problems(loaded.config)
     problems = [f"invalid configuration: {error}" for error in errors]
     problems += value_problems(loaded)
-    problems += file_problems(loaded.config) if strict else []
+    checked = check_files(loaded.config)
+    problems += checked.problems if strict else []
     if quiet and not problems:
         return
     warnings = [notice.detail for notice in loaded.notices]
-    warnings += [] if strict else file_problems(loaded.config)
-    warnings += certificate_warnings(loaded.config)
+    warnings += [] if strict else checked.problems
+    warnings += certificate_warnings(loaded.config, checked.leaf) if checked.leaf else []
     for warning in warnings:
         print_message(f"warning: {warning}")
     for problem in problems:
