@@ -20,6 +20,7 @@ from kvnode.cli.output import fail, print_message
 from kvnode.client import ClientTls, KvnodeClient
 from kvnode.client.environment import DEFAULT_ADDRESS, VARIABLES, Environment
 from kvnode.client.results import parse_object
+from kvnode.errors import KvnodeError
 
 T = TypeVar("T")
 _METAVARS = {"--client-cert": "FILE", "--client-key": "FILE", "--auth-method": "NAME"}
@@ -115,6 +116,14 @@ class ClusterAccess:
 async def request_object(kv: KvnodeClient, path: str, method: str = "GET") -> dict[str, Any]:
     """Send an idempotent request and return the JSON object in its response."""
     return parse_object((await kv.requester.request(method, path, safe=True)).body)
+
+
+async def list_if_available(kv: KvnodeClient, path: str) -> list[Any] | None:
+    """Return the JSON array at a path, or None if a single attempt to read it fails."""
+    try:
+        return list((await kv.requester.request("GET", path, safe=True, retry=False)).json())
+    except (KvnodeError, ValueError):
+        return None
 
 
 def _text(name: str, *, help: str, panel: str = "TLS") -> Any:  # noqa: A002

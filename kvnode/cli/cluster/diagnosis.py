@@ -7,13 +7,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from kvnode.cli.cluster.limits import limits_if_available
-from kvnode.cli.cluster.quotas import full_quotas_if_available
-from kvnode.cli.connection import ClusterAccess
+from kvnode.cli.connection import ClusterAccess, list_if_available
 from kvnode.client.routes import base_url
 from kvnode.diagnosis import Diagnosis, Problem, analyze
 from kvnode.errors import ConnectionRefused, KvnodeError, PermissionDenied, Reason
 from kvnode.net.documents.nodes import parse_nodes
+from kvnode.net.documents.usage import describe_if_full
 from kvnode.net.error_texts import parse_readiness
 from kvnode.scheduling.tasks import running
 
@@ -102,8 +101,12 @@ async def _with_limits(cluster: ClusterAccess, diagnosis: Diagnosis) -> Diagnosi
     if any(problem.is_outage for problem in diagnosis.problems):
         return diagnosis
     async with cluster.client(patient=False) as kv:
-        limits, quotas = await asyncio.gather(limits_if_available(kv), full_quotas_if_available(kv))
-    return replace(diagnosis, limits=limits, full_quotas=quotas)
+        limits, quotas = await asyncio.gather(
+            list_if_available(kv, "/limits"), list_if_available(kv, "/quotas")
+        )
+    return replace(
+        diagnosis, limits=limits, full_quotas=quotas and [*filter(describe_if_full, quotas)]
+    )
 
 
 def problems_from_probe(address: str, report: str, error: KvnodeError) -> Iterator[Problem]:

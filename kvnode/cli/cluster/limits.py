@@ -7,21 +7,13 @@ from urllib.parse import quote
 
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient
-from kvnode.errors import BadRequest, KvnodeError, PermissionDenied, Reason
+from kvnode.errors import BadRequest, PermissionDenied, Reason
 from kvnode.net.documents.usage import LimitJson
 
 
 async def list_limits(kv: KvnodeClient) -> list[LimitJson]:
     """Return the limits in force."""
     return list(await _request(kv, "GET", "/limits"))
-
-
-async def limits_if_available(kv: KvnodeClient) -> list[LimitJson] | None:
-    """Return the limits in force, or None if a single attempt to read them fails."""
-    try:
-        return list((await kv.requester.request("GET", "/limits", safe=True, retry=False)).json())
-    except (KvnodeError, ValueError):
-        return None
 
 
 async def set_limit(kv: KvnodeClient, client: str, rate: float, *, may_be_deleted: bool) -> bool:

@@ -1,4 +1,4 @@
-"""Reads and writes quotas, and finds those that are full."""
+"""Reads and writes quotas."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from urllib.parse import quote
 
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient
-from kvnode.errors import BadRequest, KvnodeError, Reason
-from kvnode.net.documents.usage import QuotaJson, describe_if_full
+from kvnode.errors import BadRequest, Reason
+from kvnode.net.documents.usage import QuotaJson
 
 Limits = dict[str, int]
 """The limits of one quota by their query parameters, ``keys`` and ``bytes``."""
@@ -33,15 +33,6 @@ def parse_size(text: str, where: str) -> int:
 async def list_quotas(kv: KvnodeClient) -> list[QuotaJson]:
     """Return all quotas with their usage, as the API shows them."""
     return list(await _request(kv, "GET", "/quotas"))
-
-
-async def full_quotas_if_available(kv: KvnodeClient) -> list[QuotaJson] | None:
-    """Return the quotas that are full or nearly so, or None if a single attempt to read them fails."""
-    try:
-        quotas = (await kv.requester.request("GET", "/quotas", safe=True, retry=False)).json()
-    except (KvnodeError, ValueError):
-        return None
-    return [quota for quota in quotas if describe_if_full(quota)]
 
 
 def limits_by_prefix(quotas: list[QuotaJson]) -> dict[str, Limits]:

@@ -12,11 +12,10 @@ from kvnode.cli.cluster.limits import (
     describe_client,
     describe_rate,
     lift_limit,
-    limits_if_available,
     list_limits,
     set_limit,
 )
-from kvnode.cli.connection import ClusterAccess
+from kvnode.cli.connection import ClusterAccess, list_if_available
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -85,7 +84,7 @@ def set_(
         print_message(
             "kvnode: warning: the token is deleted, so the limit does not cover a new token or login"
         )
-    limits = cluster.call(limits_if_available) or []
+    limits = cluster.call(lambda kv: list_if_available(kv, "/limits")) or []
     name = next(
         (describe_client(one) for one in limits if one["Client"].lower() == client.lower()), client
     )
