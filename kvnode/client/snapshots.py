@@ -10,7 +10,7 @@ from typing import IO
 
 from kvnode.client.concurrency import callbacks, runtime
 from kvnode.client.durations import Duration, limit_seconds
-from kvnode.client.network.requester import Requester
+from kvnode.client.network.requester import Requester, is_uninformative
 from kvnode.client.network.transport import PIECE_BYTES, UnreadResponse
 from kvnode.client.origin import number_in
 from kvnode.client.results import RestoreReport, Skipped
@@ -152,31 +152,25 @@ class Snapshots:
         limit_s = limit_seconds("timeout_s", timeout_s) or math.inf
         headers = {} if size is None else {"Content-Length": str(size)}
         transport = await self.requester.open()
-        failure = PeerUnreachable("no address given", took_effect="no")
-        rejection: NotNow | None = None
+        failure: NotNow | None = None
         for base in self.requester.bases:
             url = route_url(base, path, query)
-            request, is_sent = Outgoing(method, url, None, headers), False
+            request = Outgoing(method, url, None, headers)
+            has_response = is_accepted = False
             try:
                 async with transport.stream(request, limit_s, upload=upload()) as response:
-                    is_sent = True
-                    try:
-                        await response.require_success(url)
-                    except NotNow as error:
-                        if method != "GET":
-                            raise
-                        if isinstance(error, PeerUnreachable) and error.took_effect == "no":
-                            failure = error  # the address does not lead to a node
-                        else:
-                            rejection = rejection or error
-                        continue
+                    has_response = True
+                    await response.require_success(url)
+                    is_accepted = True
                     yield response
                     return
-            except PeerUnreachable as error:
-                if is_sent or error.took_effect != "no":
+            except NotNow as error:
+                is_unsent = isinstance(error, PeerUnreachable) and error.took_effect == "no"
+                if is_accepted or not (method == "GET" if has_response else is_unsent):
                     raise
-                failure = error
-        raise rejection or failure
+                if failure is None or is_uninformative(failure):
+                    failure = error
+        raise failure or PeerUnreachable("no address given", took_effect="no")
 
 
 def _read_report(body: bytes) -> RestoreReport:

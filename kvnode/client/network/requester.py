@@ -394,6 +394,11 @@ class _Cause(NamedTuple):
     reason: Reason | None
 
 
+def is_uninformative(error: NotNow) -> bool:
+    """Whether a failure shows only that an address leads to no node, so that any response explains more."""
+    return isinstance(error, PeerUnreachable)
+
+
 def _carry_cause(error: NotNow, earlier: _Cause | None) -> _Cause | None:
     """Return the most informative failure so far, and add its message and reason to a timeout."""
     if isinstance(error, Timeout):
@@ -401,7 +406,7 @@ def _carry_cause(error: NotNow, earlier: _Cause | None) -> _Cause | None:
             error.args = (f"{error}; before that, {earlier.message}",)
             error.reason = earlier.reason
         return earlier
-    if earlier is not None and isinstance(error, PeerUnreachable):
+    if earlier is not None and is_uninformative(error):
         return earlier
     return _Cause(str(error), error.reason)
 
