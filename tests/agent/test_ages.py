@@ -154,7 +154,7 @@ async def test_restarted_node_counts_from_the_next_stamp_in_the_history() -> Non
         machine.clock_error_s = 0
         node.forget_samples()
         await node.wait(7)
-        assert HOUR - 10 < ((await node.changes("web"))[0] or 0) < 2 * HOUR
+        assert HOUR - 10 < ((await node.changes("web"))[0] or 0) < HOUR + 60
         assert await node.changes("later") == (7, 0)
 
 
