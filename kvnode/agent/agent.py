@@ -23,7 +23,8 @@ from kvnode import __version__
 from kvnode.agent.checks.runner import CheckRunner
 from kvnode.agent.effective_settings import describe_settings
 from kvnode.agent.process import Process
-from kvnode.agent.rejected_files import RELOAD_REFUSED, describe_rejections, start_errors
+from kvnode.agent.rejected_files import RELOAD_REFUSED, describe_rejections
+from kvnode.agent.reload import Reloadable, Reloader
 from kvnode.agent.settings import (
     discovery,
     fit_to_volume,
@@ -91,7 +92,6 @@ from kvnode.http.context import HttpContext, HttpSettings
 from kvnode.http.server.server import HttpServer
 from kvnode.kubernetes import ApiServer
 from kvnode.net.addresses import Address, parse_address
-from kvnode.net.api_error import ApiError
 from kvnode.ports import Hello, Recovered
 from kvnode.process import systemd
 from kvnode.process.build_info import is_compiled
@@ -100,7 +100,7 @@ from kvnode.raft.types import NodeId
 from kvnode.replica.futures import wait_for
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
-from kvnode.scheduling.tasks import racing, spawn
+from kvnode.scheduling.tasks import racing
 from kvnode.space.thresholds import Thresholds
 from kvnode.space.volume import Volume
 from kvnode.store.commands.catalog import Deregister, Register
@@ -160,12 +160,9 @@ class Agent:
             BadRequest: A value of ``--retry-join`` is not an address.
         """
         self._config = config
-        self._reloaded_config = config
-        self._config_errors: list[str] = []
-        """Why the node would not start with the configuration that the latest reload has read."""
         self._discovery = discovery(config)
         self._logs = logs
-        self._reload_config = read_again
+        self._reloader = Reloader(config, read_again, logs, process.stop)
         self._definitions = definitions
         self._observer = observer
         self._stack = AsyncExitStack()
@@ -178,9 +175,6 @@ class Agent:
         self._access: AccessControl | None = None
         self._dns_addresses: list[Address] = []
         self._dns_failure = ""
-        self._reloads: set[asyncio.Task[list[str]]] = set()
-        """The running reload tasks. The event loop keeps only weak references to tasks."""
-        self._started = asyncio.Event()
         self._activity: deque[ActivitySample] = deque(maxlen=SAMPLES_MAX)
 
     async def run(self, *, has_adopted_name: bool = False) -> int:
@@ -196,7 +190,7 @@ class Agent:
         """
         self._loop = loop = asyncio.get_running_loop()
         loop.set_exception_handler(self._process.callback_failed)
-        self._process.take_signals(loop, self._begin_reload)
+        self._process.take_signals(loop, self._reloader.begin)
         async with self._stack:
             self._security = Security(self._config)
             probes = self._open_startup_probes()
@@ -248,7 +242,9 @@ class Agent:
             if self._observer is not None:
                 await self._keep_running(self._observer(replica, http.port), "observer")
             systemd.ready()
-            self._started.set()
+            self._reloader.enable(
+                Reloadable(self._config, self._security, self._access, http, self._services)
+            )
             await self._process.stop.wait()
             systemd.stopping()
             await self._prepare_to_stop(replica)
@@ -400,7 +396,7 @@ class Agent:
         stack.callback(replica.storage.disk_space.monitor.stop)
         self._replica = replica
         replica.member_settings.describe = lambda _request: describe_settings(
-            config, self._reloaded_config, self._access, self._dns_addresses, self._security.secrets
+            config, self._reloader.config, self._access, self._dns_addresses, self._security.secrets
         )
         self._logs.name_nodes_with(partial(_name_of, replica))
         return replica
@@ -441,7 +437,7 @@ class Agent:
         space = replica.storage.disk_space.monitor
         stall_monitor, times, bypasses, checks, catalog_counter = monitors
         volume_size = volume_bytes(config.data_dir)
-        self._http = http = HttpServer(
+        http = HttpServer(
             HttpContext(
                 replica=replica,
                 access=self._access,
@@ -457,7 +453,7 @@ class Agent:
                 pod_addresses=self._discovery.lookup,
                 is_quorum_lost=lambda: self._outage is not None and self._outage.is_quorum_lost,
                 dns_addresses=lambda: self._dns_addresses,
-                reload=self._reload_or_raise,
+                reload=self._reloader.reload_or_raise,
                 leave=partial(self._leave, replica),
                 save_registration=self._save_registration,
                 follow_log=self._logs.follow,
@@ -491,7 +487,7 @@ class Agent:
         security.advertised_host = partial(_host_for_peers, replica)
         replica.conditions.watch(
             RELOAD_REFUSED,
-            lambda: describe_rejections(self._config_errors, security.lasting_problems),
+            lambda: describe_rejections(self._reloader.errors, security.lasting_problems),
         )
         await self._keep_running(security.watch(), "certificates")
 
@@ -681,56 +677,6 @@ class Agent:
             then()
         else:
             self._registrations.record(command, index, then)
-
-    def _begin_reload(self) -> None:
-        task = spawn(self._reload(), name="reload")
-        self._reloads.add(task)
-        task.add_done_callback(self._reloads.discard)
-
-    async def _reload_or_raise(self) -> None:
-        if problems := await self._reload():
-            raise ApiError(500, "\n".join(problems))
-
-    async def _reload(self) -> list[str]:
-        """Reload once the startup has finished, and report the outcome to systemd."""
-        await self._started.wait()
-        if self._process.stop.is_set():
-            return ["the configuration was not reloaded: the node is stopping"]
-        systemd.reloading()
-        problems = ["internal error"]
-        try:
-            problems = await self._apply_settings()
-        finally:
-            systemd.ready(f"running; reload failed: {problems[0]}" if problems else "running")
-        return problems
-
-    async def _apply_settings(self) -> list[str]:
-        """Reload the log settings, the log file, certificates, secrets, services and checks.
-
-        Returns:
-            A message for each part that did not take effect.
-        """
-        try:
-            loaded = self._reload_config()
-        except SettingError as error:
-            _LOG.error("reload_refused", error=str(error))
-            self._config_errors = [str(error)]
-            return [f"the configuration was not reloaded: {error}"]
-        self._config_errors = start_errors(self._config, loaded, self._security.advertised_host())
-        problem = self._logs.reopen()
-        self._logs.set_level(loaded.config.log_level)
-        if self._access is not None:
-            self._access.agent_tokens.configure(loaded.config)
-        self._http.access_log.configure(loaded.config.access_log)
-        self._http.clients.configure(loaded.config)
-        self._reloaded_config = loaded.config
-        problems = [problem] if problem else []
-        await self._security.poll(again=True)
-        problems += self._security.problems
-        self._services.change(loaded.definitions)
-        problems += await self._services.wait(self._config.request_timeout_s)
-        _LOG.info("settings_reloaded", log_level=loaded.config.log_level, problem=problem)
-        return problems
 
     async def _leave(self, replica: Replica) -> None:
         """Leave the cluster permanently, then stop, even if the client has disconnected meanwhile."""
