@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Run a three-node Kubernetes on this machine, for `make test-kubernetes`. Requires root.
 #
-# Usage: kubernetes.sh install | up | load ARCHIVE | run COMMAND... | down
+# Usage: kubernetes.sh install | up | load ARCHIVE | run COMMAND... | check | down
 #
 # The control plane and each node (containerd, kubelet, kube-proxy) have their own network namespace, without a route to
 # the outside. All share one PID and mount namespace, so `down` kills one process and the kernel removes the rest.
@@ -34,12 +34,22 @@ install_programs() {
 # Run a command in the network of a node, or of the control plane (0). `ip netns exec` would hide /sys/fs/cgroup.
 on() { nsenter "--net=/run/netns/node$1" "${@:2}"; }
 
-# Arguments: node, name of the log file, command.
-start() { on "$1" "${@:3}" >"log/$2.log" 2>&1 </dev/null & }
+# Arguments: node, name of the log file, command. No component should ever exit, so `check` fails after one has.
+start() { { on "$1" "${@:3}" || true; echo "$2" >>exited; } >"log/$2.log" 2>&1 </dev/null & }
+
+require_components() {
+    [ -s "$STATE/exited" ] || return 0
+    while read -r name; do
+        echo "the test cluster is broken, because $name has exited; $STATE/log/$name.log ends with:"
+        tail -n 30 "$STATE/log/$name.log"
+    done <"$STATE/exited" >&2
+    return 1
+}
 
 await() {
     local deadline=$((SECONDS + 600))
     until "$@" >/dev/null 2>&1; do
+        require_components
         [ $SECONDS -lt $deadline ] || { echo "timed out: $*; see $STATE/log" >&2; return 1; }
         sleep 2
     done
@@ -146,6 +156,8 @@ authentication: {anonymous: {enabled: true}, webhook: {enabled: false}}
 authorization: {mode: AlwaysAllow}
 containerRuntimeEndpoint: unix:///run/node$node.sock
 cgroupsPerQOS: false
+# Without a control group for each pod, the kubelet panics when it resizes one.
+featureGates: {InPlacePodVerticalScaling: false}
 enforceNodeAllocatable: []
 failSwapOn: false
 failCgroupV1: false
@@ -268,6 +280,7 @@ install) install_programs ;;
 up | down | init) "$1" ;;
 load) ctr_all images import "$2" ;;
 run) run "${@:2}" ;;
+check) require_components ;;
 provision)
     create_storage_class standard true
     create_storage_class local false

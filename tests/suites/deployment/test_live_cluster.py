@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 from pathlib import Path
 from unittest import mock
 
@@ -68,6 +69,20 @@ def test_running_cluster_gets_the_current_image_once(
     assert commands("first") == ["run", "load"]
     assert commands("first") == ["run"]
     assert commands("second") == ["run", "load"]
+
+
+def test_component_that_has_exited_is_reported_with_its_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    script, state = (tmp_path / path.relative_to(ROOT) for path in (cluster.SCRIPT, cluster.STATE))
+    script.parent.mkdir(parents=True)
+    monkeypatch.setattr(cluster, "SCRIPT", shutil.copy(cluster.SCRIPT, script))
+    (state / "log").mkdir(parents=True)
+    (state / "log/kubelet2.log").write_text("panic: nil pointer\n")
+    cluster.require_components()
+    (state / "exited").write_text("kubelet2\n")
+    with pytest.raises(pytest.fail.Exception, match=r"(?s)kubelet2 has exited.*nil pointer"):
+        cluster.require_components()
 
 
 @pytest.mark.integration

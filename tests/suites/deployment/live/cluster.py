@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import pytest
 import yaml
 
 from kvnode import __version__
@@ -65,6 +66,13 @@ def kubernetes(directory: Path, *, compiled: bool) -> Iterator[None]:
             subprocess.run([SCRIPT, "up"], check=True)
         load_images(directory)
         yield
+
+
+def require_components() -> None:
+    """Fail with the log of a component that has exited. Tests would otherwise wait for its pods in vain."""
+    done = subprocess.run([SCRIPT, "check"], capture_output=True, text=True, check=False)
+    if done.returncode:
+        pytest.fail(done.stderr, pytrace=False)
 
 
 def load_images(directory: Path) -> None:
@@ -178,6 +186,7 @@ class Namespace:
              "bash", "-eo", "pipefail", "-c", _PRELUDE + commands],
             cwd=self.directory, input=text, capture_output=True, text=True, check=False,
         )  # fmt: skip
+        require_components()
         assert done.returncode == 0 or not check, f"{commands}\n{done.stdout}{done.stderr}"
         return done.stdout + (done.stderr if done.returncode else "")
 
