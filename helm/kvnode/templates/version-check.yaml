@@ -57,10 +57,12 @@ containers:
   - name: version-check
     {{- include "kvnode.imageFields" . | nindent 4 }}
     command:
-      - python3
+      - sh
       - -c
       - |
-        {{- .Files.Get "files/version_check.py" | nindent 8 }}
+        kvnode kubernetes check-version "$0" && exit 0
+        [ $? != 2 ] || echo "The image is older than the chart. Upgrade or roll back both together. No pod was changed." >&2
+        exit 1
       - /etc/kvnode/settings
     env:
       {{- include "kvnode.jobEnv" (dict "root" . "key" "jobs") | nindent 6 }}

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import os
+import socket
 import subprocess
 import sys
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
+from kvnode.cli.cluster.version_check import data_problem
+from kvnode.feature_levels import LEVEL
 from tests.support import released
 from tests.support.deployment.charts import CHOSEN, Object, render, the
-from tests.support.deployment.released_charts import rendered
 
 pytestmark = pytest.mark.integration
 
@@ -44,30 +47,48 @@ def run_job(
 ) -> tuple[int, str]:
     pod = the(objects, "Job", "kvnode-version-check")["spec"]["template"]
     (container,) = pod["spec"]["containers"]
-    *_, script, mount = container["command"]
+    *program, script, mount = container["command"]
     assert "$$" not in script, "the kubelet would reduce it to one dollar sign"
     for item in pod["spec"]["volumes"][0]["downwardAPI"]["items"]:
         text = pod["metadata"]["annotations"][item["fieldRef"]["fieldPath"].split("'")[1]]
         (directory / item["path"]).write_text(text.replace(mount, str(directory)))
-    (directory / "kvnode").write_text("#!/bin/sh\nexit 1\n")
+    # -P keeps the checkout from shadowing an earlier release.
+    (directory / "kvnode").write_text(f'#!/bin/sh\nexec {sys.executable} -P -m kvnode "$@"\n')
     (directory / "kvnode").chmod(0o755)
     environment = released.ambient(version) if version else dict(os.environ)
-    done = subprocess.run(
-        [sys.executable, "-c", script, directory], capture_output=True, text=True, check=False,
-        env=environment | variables | {"PATH": str(directory)},
-    )  # fmt: skip
+    path = os.pathsep.join([str(directory), str(Path(sys.executable).parent), os.defpath])
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        address = {"KVNODE_HTTP_ADDR": f"127.0.0.1:{closed.getsockname()[1]}"}
+        done = subprocess.run(
+            [*program, script, directory], capture_output=True, text=True, check=False,
+            env=environment | address | variables | {"PATH": path},
+        )  # fmt: skip
     assert "Traceback" not in done.stderr, done.stderr
     return done.returncode, done.stderr
 
 
-@pytest.mark.parametrize("version", ["", released.PREVIOUS])
-def test_each_image_validates_the_settings(tmp_path: Path, version: str) -> None:
-    code, output = check(tmp_path, TOO_LARGE, version)
+def test_image_validates_the_settings(tmp_path: Path) -> None:
+    code, output = check(tmp_path, TOO_LARGE)
     assert code == 1
     assert "value_bytes_max" in output
     assert "No pod was changed" in output
     valid = {"settings": {"value_bytes_max": "1MiB"}, "tls": {"enabled": True}}
-    assert check(tmp_path, valid, version)[0] == 0
+    assert "older than the chart" not in output
+    assert check(tmp_path, valid)[0] == 0
+
+
+def test_image_that_is_older_than_the_chart_is_named(tmp_path: Path) -> None:
+    code, output = check(tmp_path, {}, released.PREVIOUS)
+    assert code == 1
+    assert "The image is older than the chart" in output
+
+
+@pytest.mark.parametrize(("level", "is_rejected"), [(LEVEL, False), (LEVEL + 1, True)])
+async def test_data_of_a_later_level_is_rejected(level: int, is_rejected: bool) -> None:
+    kv = mock.AsyncMock()
+    kv.requester.request.return_value.body = b'{"level": %d}' % level
+    assert ("cannot open the data" in await data_problem(kv)) is is_rejected
 
 
 @pytest.mark.parametrize(
@@ -125,16 +146,10 @@ def test_variables_of_the_image_or_the_job_cause_no_rejection(tmp_path: Path) ->
 
 
 def test_setting_that_the_image_does_not_know_passes(tmp_path: Path) -> None:
-    assert check(tmp_path, {"extraArgs": ["--hcl=newer_setting = 60"]}, released.PREVIOUS)[0] == 0
+    assert check(tmp_path, {"extraArgs": ["--hcl=newer_setting = 60"]})[0] == 0
 
 
-@pytest.mark.parametrize(("has_secret", "expected"), [(True, 0), (False, 1)])
-def test_previous_charts_job_stops_this_image_only_for_an_open_peer_port(
-    tmp_path: Path, has_secret: bool, expected: int
-) -> None:
-    """That Job passes the path of a pod's bootstrap file, but does not mount its directory."""
-    values = f"versionCheck: {{enabled: true}}\nacl: {{enabled: true}}\npeerSecret: {{withAcl: {has_secret}}}"
-    objects = rendered("helm-4", released.tree() / "helm/kvnode", values)
-    assert isinstance(objects, list), objects
-    code, output = run_job(tmp_path, objects, "")
-    assert (code, "the peer port" in output) == (expected, not has_secret), output
+def test_open_peer_port_with_acls_is_rejected(tmp_path: Path) -> None:
+    values = {"acl": {"enabled": True}, "extraArgs": ["--peer-secret-file="]}
+    code, output = check(tmp_path, values)
+    assert (code, "the peer port" in output) == (1, True), output

@@ -488,56 +488,16 @@ spec:
       automountServiceAccountToken: false
       containers:
       - command:
-        - python3
+        - sh
         - -c
-        - "\"\"\"Fail if this image's node would reject its settings or the cluster's data.\n\nThe values may pin the previous
-          release's image, so this must also run there. Its argument is a directory\nwith the node's ``settings.json``, and
-          with the file ``node``, which has the arguments and variables of the\nnode's container.\n\"\"\"\n\nimport json\nimport
-          os\nimport re\nimport subprocess\nimport sys\nfrom pathlib import Path\nfrom typing import NamedTuple\n\nfrom kvnode
-          import __version__\nfrom kvnode.agent.startup.preflight import value_problems\nfrom kvnode.config import SETTINGS,
-          SettingError, load\nfrom kvnode.config.invocation import Invocation\nfrom kvnode.config.loading import load_with_errors\nfrom
-          kvnode.feature_levels import LEVEL\n\nREFERENCE = re.compile(r\"\\$(?:\\$|\\(([^)]*)\\))\")\n\"\"\"Kubernetes' reference
-          to a variable, or its escaped dollar sign.\"\"\"\nNODE_VARIABLE = re.compile(r\"KVNODE_|CONSUL_(?!HTTP_)\")\n\"\"\"The
-          start of a variable's name that may configure a node.\"\"\"\n\n\nclass Node(NamedTuple):\n    \"\"\"The part of
-          a node's configuration that this Job can see.\"\"\"\n\n    arguments: list[str]\n    variables: dict[str, str]\n
-          \   is_complete: bool\n\n\ndef expand(text: str, variables: dict[str, str | None]) -> str | None:\n    \"\"\"Expand
-          references as the kubelet does. Return None if one may have a value that is not known.\"\"\"\n    if any(name and
-          variables.get(name) is None for name in REFERENCE.findall(text)):\n        return None\n    return REFERENCE.sub(lambda
-          match: str(variables[match[1]]) if match[1] else \"$\", text)\n\n\ndef read_node(directory: Path) -> Node:\n    \"\"\"Read
-          the container's description, without the values that come from other objects.\"\"\"\n    container = json.loads((directory
-          / \"node\").read_text())\n    variables: dict[str, str | None] = {}\n    for each in container[\"env\"]:\n        is_hidden
-          = each.get(\"valueFrom\")\n        variables[each[\"name\"]] = None if is_hidden else expand(each.get(\"value\",
-          \"\"), variables)\n    arguments = [expand(text, variables) for text in container[\"args\"]]\n    known = {name:
-          value for name, value in variables.items() if value is not None}\n    hides_variable = any(NODE_VARIABLE.match(name)
-          for name in variables.keys() - known.keys())\n    is_complete = not (container[\"hasHiddenSettings\"] or hides_variable
-          or None in arguments)\n    return Node([each for each in arguments if each is not None], known, is_complete)\n\n\ndef
-          startup_errors(arguments: list[str], variables: dict[str, str]) -> list[str]:\n    \"\"\"Return the errors with
-          which this image's node would exit. No certificate or secret file is read.\"\"\"\n    try:\n        loaded = load(arguments,
-          variables, Invocation(by_entry_point=True))\n    except SettingError as error:\n        return str(error).splitlines()\n
-          \   # A node starts with an invalid service or check.\n    return value_problems(loaded._replace(definitions=()))\n\n\ndef
-          flag_errors(arguments: list[str]) -> list[str]:\n    \"\"\"Return the error of an unknown flag, or of a flag's invalid
-          value.\"\"\"\n    try:\n        load_with_errors(arguments, {})  # it returns all other errors\n    except SettingError
-          as error:\n        return str(error).splitlines()\n    return []\n\n\ndef settings_problem(directory: Path) -> str:\n
-          \   \"\"\"Return the reason why a node would certainly not start with its settings, or an empty string.\"\"\"\n
-          \   node = read_node(directory)\n    errors = startup_errors(node.arguments, node.variables)\n    # The node also
-          has the image's variables, which cannot be told from this Job's own.\n    with_image = startup_errors(node.arguments,
-          {**os.environ, **node.variables})\n    # An address template depends on the network interfaces of the node's pod.\n
-          \   certain = [error for error in errors if error in with_image and \"{{\" not in error]\n    if not node.is_complete:\n
-          \       # A hidden setting can resolve a conflict, but a node never accepts an invalid value.\n        sources =
-          tuple(\n            source\n            for name, setting in SETTINGS.items()\n            for source in (f\"{name}
-          in {directory}/settings.json:\", f\"{setting.variable}:\")\n        )\n        flags = flag_errors(node.arguments)\n
-          \       certain = [error for error in certain if error.startswith(sources) or error in flags]\n    for error in
-          errors:\n        if error not in certain:\n            sys.stderr.write(f\"warning: this depends on what only the
-          node can see: {error}\\n\")\n    if not certain:\n        return \"\"\n    return \"\\n\".join([f\"kvnode {__version__}
-          would not start with these settings:\", *certain])\n\n\ndef data_problem() -> str:\n    \"\"\"Return the reason
-          why this image cannot open the cluster's data, or an empty string.\"\"\"\n    command = [\"kvnode\", \"operator\",
-          \"upgrade\", \"status\", \"--output=json\"]\n    status = subprocess.run(command, stdout=subprocess.PIPE, check=False)\n
-          \   if status.returncode:\n        # A rollback or an upgrade may be what repairs the cluster.\n        sys.stderr.write(\"the
-          cluster's feature level is unknown, so it was not checked\\n\")\n        return \"\"\n    level = json.loads(status.stdout)[\"level\"]\n
-          \   if level <= LEVEL:\n        return \"\"\n    return (\n        f\"kvnode {__version__} cannot open the data,
-          because feature level {level} is final. \"\n        \"To go back, restore a snapshot into a new release.\"\n    )\n\n\nif
-          problem := settings_problem(Path(sys.argv[1])) or data_problem():\n    sys.exit(\n        f\"{problem}\\nNo pod
-          was changed. \"\n        \"If Helm now reports pending-rollback, roll back to the newer revision.\"\n    )\n"
+        - 'kvnode kubernetes check-version "$0" && exit 0
+
+          [ $? != 2 ] || echo "The image is older than the chart. Upgrade or roll back both together. No pod was changed."
+          >&2
+
+          exit 1
+
+          '
         - /etc/kvnode/settings
         env:
         - name: CONSUL_HTTP_ADDR

@@ -138,7 +138,7 @@ def test_rollback_past_finalization_is_rejected(kv: Namespace) -> None:
     pod = kv.get(f"pod {SET}-0")["metadata"]["uid"]
     output = kv.sh("helm rollback kv 1", check=False)
     assert "version-check" in output
-    assert "cannot open the data" in output
+    assert "The image is older than the chart" in output
     kv.sh(f"helm rollback kv 4; {UPGRADE}")
     assert kv.get(f"pod {SET}-0")["metadata"]["uid"] == pod
     writer.stop()

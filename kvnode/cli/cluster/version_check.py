@@ -1,23 +1,26 @@
-"""Fail if this image's node would reject its settings or the cluster's data.
+"""Finds out whether this image's node would reject its settings or the cluster's data, for the chart's Job.
 
-The values may pin the previous release's image, so this must also run there. Its argument is a directory
-with the node's ``settings.json``, and with the file ``node``, which has the arguments and variables of the
-node's container.
+The Job provides a directory with the node's ``settings.json``, and with the file ``node``, which has the
+arguments and variables of the node's container.
 """
+
+from __future__ import annotations
 
 import json
 import os
 import re
-import subprocess
-import sys
 from pathlib import Path
 from typing import NamedTuple
 
 from kvnode import __version__
 from kvnode.agent.startup.preflight import value_problems
+from kvnode.cli.connection import request_object
+from kvnode.cli.streams import print_message
+from kvnode.client import KvnodeClient
 from kvnode.config import SETTINGS, SettingError, load
 from kvnode.config.invocation import Invocation
 from kvnode.config.loading import load_with_errors
+from kvnode.errors import KvnodeError
 from kvnode.feature_levels import LEVEL
 
 REFERENCE = re.compile(r"\$(?:\$|\(([^)]*)\))")
@@ -93,31 +96,23 @@ def settings_problem(directory: Path) -> str:
         certain = [error for error in certain if error.startswith(sources) or error in flags]
     for error in errors:
         if error not in certain:
-            sys.stderr.write(f"warning: this depends on what only the node can see: {error}\n")
+            print_message(f"warning: this depends on what only the node can see: {error}")
     if not certain:
         return ""
     return "\n".join([f"kvnode {__version__} would not start with these settings:", *certain])
 
 
-def data_problem() -> str:
+async def data_problem(kv: KvnodeClient) -> str:
     """Return the reason why this image cannot open the cluster's data, or an empty string."""
-    command = ["kvnode", "operator", "upgrade", "status", "--output=json"]
-    status = subprocess.run(command, stdout=subprocess.PIPE, check=False)
-    if status.returncode:
+    try:
+        level = (await request_object(kv, "/upgrade"))["level"]
+    except KvnodeError as error:
         # A rollback or an upgrade may be what repairs the cluster.
-        sys.stderr.write("the cluster's feature level is unknown, so it was not checked\n")
+        print_message(f"the cluster's feature level is unknown, so it was not checked: {error}")
         return ""
-    level = json.loads(status.stdout)["level"]
     if level <= LEVEL:
         return ""
     return (
         f"kvnode {__version__} cannot open the data, because feature level {level} is final. "
         "To go back, restore a snapshot into a new release."
-    )
-
-
-if problem := settings_problem(Path(sys.argv[1])) or data_problem():
-    sys.exit(
-        f"{problem}\nNo pod was changed. "
-        "If Helm now reports pending-rollback, roll back to the newer revision."
     )
