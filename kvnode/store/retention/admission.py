@@ -38,13 +38,14 @@ from kvnode.store.encoding.history import (
     inline_summary,
     revision_key,
 )
-from kvnode.store.encoding.records import KV, Cause, modify_index_of
+from kvnode.store.encoding.records import CHANGES, KV, Cause, key_range, modify_index_of
 from kvnode.store.encoding.retention import Worth
 from kvnode.store.engine import Engine, Row, scan_in_chunks
 from kvnode.store.retention.samples import Samples
 from kvnode.store.retention.share import Share
 from kvnode.store.retention.subtrees import EntryChanges, first_to_give_way
 from kvnode.store.revisions import RevisionReader, trim_bound
+from kvnode.store.store import read_meta
 
 _DROPPED: Final = -1
 CHURN: Final = int(Worth.INCIDENTAL)
@@ -71,6 +72,8 @@ _SAMPLE_PAUSE_US: Final = 10_000_000
 _HOUR_US: Final = 3_600_000_000
 _CACHED_KEYS_MAX: Final = 50_000
 _ROWS_PER_STEP: Final = 32
+_BYTES_PER_SCANNED_ROW: Final = 512
+"""Scanning one row of the window costs less than following a key's changes from a value of this size."""
 
 _Stream = tuple[bytes, int, int]
 """The prefix and the lengths of a gap, and one of the following kinds of change."""
@@ -140,6 +143,7 @@ class TrimmedChanges:
         """``superseded_below`` caches, across trims, the index of the tenth-latest change of each key."""
         self._engine = engine
         self._reader = RevisionReader(engine)
+        self._window_rows = read_meta(engine).history_rows
         self._share = share
         self._gaps = gaps
         self._samples = samples
@@ -151,6 +155,8 @@ class TrimmedChanges:
         """The indexes of the entries that delete a key and change several."""
         self._streams: dict[int, _Stream] = {}
         """The stream of each entry that is rated as churn, by index."""
+        self._has_scanned_window = False
+        """Whether ``_superseded_below`` has every key with enough changes."""
 
     def choose(self, oldest: list[Row], decided: int) -> Steps[list[EntryChanges]]:
         """Return the writes to retain among ``oldest_changes``, except the entry at the index ``decided``."""
@@ -160,6 +166,7 @@ class TrimmedChanges:
         with closing(self._engine.scan(start, change_stop(trim_bound(oldest)))) as rest:
             rows = (oldest + list(islice(rest, TRIM_ROWS_MAX)))[:TRIM_ROWS_MAX]
         self._allowances.refill(self._share, self._summary(*rows[-1])[2])
+        yield from self._scan_window_if_cheaper(rows)
         worths = yield from self._rate(rows, decided)
         writes = [_write_at(rows, index, worth) for index, worth in worths.items()]
         if len(rows) == TRIM_ROWS_MAX and writes and writes[-1].index == trim_bound(rows):
@@ -256,8 +263,32 @@ class TrimmedChanges:
         written_at = modify_index_of(revision.record) if revision.record else 0
         return revision.cause, written_at, 0 if stamp is None else stamp.time_us
 
+    def _scan_window_if_cheaper(self, rows: list[Row]) -> Steps[None]:
+        """Count the changes of all keys if the window consists of a few large values.
+
+        ``_is_superseded`` would read up to ten whole values for each change, and this scan reads none.
+        """
+        size = sum([decode_change(raw, row) for raw, row in rows])
+        if self._window_rows * _BYTES_PER_SCANNED_ROW > size:
+            return
+        indexes: dict[bytes, list[int]] = {}
+        window = scan_in_chunks(self._engine.scan, rows[0][0], key_range(CHANGES, b"")[1])
+        # New changes arrive between the steps, possibly faster than they are scanned.
+        for number, (raw, _) in enumerate(islice(window, self._window_rows)):
+            index, key = decode_change_key(raw)
+            indexes.setdefault(key, []).append(index)
+            if not number % _ROWS_PER_STEP:
+                yield
+        self._superseded_below.clear()
+        for key, changed_at in indexes.items():
+            if len(changed_at) > REVISIONS_KEPT:
+                self._superseded_below[key] = changed_at[-REVISIONS_KEPT]
+        self._has_scanned_window = True
+
     def _is_superseded(self, key: bytes, index: int) -> bool:
         """Whether a key has ``REVISIONS_KEPT`` changes after an index. It follows them from the latest."""
+        if self._has_scanned_window:
+            return False
         record = self._engine.get(KV + key) or b""
         at = INDEX_MAX
         for _ in range(REVISIONS_KEPT):

@@ -1,6 +1,7 @@
 """Which changes the leader retains beyond the window."""
 
 import random
+from collections import Counter
 
 import pytest
 
@@ -12,9 +13,11 @@ from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.history import Position, TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.purge import PurgeHistory
+from kvnode.store.encoding.records import REVISIONS
 from kvnode.store.encoding.retention import read_samples
 from kvnode.store.retention import admission, samples
 from kvnode.store.write_log import WriteLog
+from tests.store.memory import MemoryEngine
 from tests.store.retention.leader import DAY, HOUR, LIMIT, RESERVE, Leader
 from tests.support.store.checks import check
 
@@ -209,3 +212,21 @@ def test_retention_starts_at_finalization_with_the_changes_in_the_window(engine)
     leader.node.is_below_floor = False
     leader.churn()
     assert (leader.has(early), leader.has(late)) == (False, True)
+
+
+@pytest.mark.parametrize(("keys", "is_retained"), [(2, False), (8, True)])
+def test_trims_read_each_large_value_once_to_rate_it(keys, is_retained, monkeypatch):
+    """With two keys, the window has ten later changes of each. With eight, it has not."""
+    engine, value = MemoryEngine(), bytes(20_000)
+    leader = Leader(engine, history_bytes_max=50 * len(value))
+    read, get = Counter(), engine.get
+
+    def counting(raw):
+        read[raw] += raw.startswith(REVISIONS)
+        return get(raw)
+
+    monkeypatch.setattr(engine, "get", counting)
+    for number in range(200):
+        leader.write(KvSet(b"large/%d" % (number % keys), b"%d" % number + value))
+    assert 0 < max(read.values()) <= 2  # the last change of a trim also gives it its time
+    assert bool(leader.retained) == is_retained
