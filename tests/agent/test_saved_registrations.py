@@ -6,14 +6,17 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from kvnode.agent.tasks import saved_registrations
 from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.configured_services import ConfiguredServices
 from kvnode.agent.tasks.saved_registrations import SavedRegistrations
 from kvnode.config import Definition
-from kvnode.disk.registration_file import FILE
+from kvnode.disk import registration_file
+from kvnode.disk.registration_file import FILE, RegistrationFile
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.encoding.catalog import Check, CheckDefinition, Service
 from tests.support import server
@@ -188,3 +191,19 @@ async def test_registration_is_in_the_file_when_the_client_gets_its_response(
     ):
         await node.request("PUT", "/v1/agent/service/register", b'{"Name": "billing"}')
         assert b"billing" in (tmp_path / FILE).read_bytes()
+
+
+async def test_writes_are_still_appended_after_many_quick_ones(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(saved_registrations, "RECENT_WRITES_MAX", 10)
+    monkeypatch.setattr(saved_registrations, "SAVE_INTERVAL_S", 1e6)
+    write = Mock(wraps=registration_file.write_atomically)
+    monkeypatch.setattr(registration_file, "write_atomically", write)
+    async with running(replica := ObservedReplica(), tmp_path) as saved:
+        for number in range(45):
+            command = Register(NODE, None, Service(NODE, f"web{number}", "web"))
+            replica.apply(command)
+            await record(saved, command, replica.store.data_index)
+        assert [call.args[2] for call in write.call_args_list].count(FILE) <= 5
+        assert len(RegistrationFile(str(tmp_path)).read().commands) == 45

@@ -11,7 +11,7 @@ file before the client gets its response, and stays there until the copy include
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from bisect import insort
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from typing import Final
@@ -51,6 +51,7 @@ CATCH_UP_S: Final = 1.0
 RESPONSE_DELAY_MAX_S: Final = 1.0
 """How long a response waits for the file. The write is committed, so a slow disk must not fail it."""
 RECENT_WRITES_MAX: Final = 10_000
+"""This many writes cause an early save. If that fails and as many follow, the older half is dropped."""
 _ROWS_PER_ITERATION: Final = 100
 
 
@@ -71,8 +72,9 @@ class SavedRegistrations:
         """The index of the catalog at the last save."""
         self._rows = 0
         self._lock = asyncio.Lock()
-        self._recent: deque[tuple[int, bytes]] = deque(maxlen=RECENT_WRITES_MAX)
-        """The index and the command of each client's write that ``_saved`` may lack."""
+        self._recent: list[tuple[int, bytes]] = []
+        """The index and the command of each client's write that ``_saved`` may lack, in order."""
+        self._has_many_recent = asyncio.Event()
         self._file_lock = asyncio.Lock()
         self._waiting: dict[Callable[[], None], asyncio.TimerHandle] = {}
         """The responses that wait for the file, with their deadlines."""
@@ -81,7 +83,10 @@ class SavedRegistrations:
     async def run(self) -> None:
         """Restore the registrations of an earlier identity, and then save each change until cancelled."""
         self._saved, commands = await asyncio.to_thread(self._read)
-        async with background(self._write_recent(), "recent registrations"):
+        async with (
+            background(self._write_recent(), "recent registrations"),
+            background(self._save_early(), "early saves of registrations"),
+        ):
             await self._restore_and_save(commands)
 
     def record(self, command: Register | Deregister, index: int, then: Callable[[], None]) -> None:
@@ -89,7 +94,10 @@ class SavedRegistrations:
         if fold(command.node) != fold(self._node) or self._is_configured(command):
             then()
             return
-        self._recent.append((index, codec.encode(command)))
+        insort(self._recent, (index, codec.encode(command)))
+        if len(self._recent) % RECENT_WRITES_MAX == 0:
+            self._has_many_recent.set()
+            del self._recent[:-RECENT_WRITES_MAX]  # in bulk, because this rewrites the file
         loop = asyncio.get_running_loop()
         self._waiting[then] = loop.call_later(RESPONSE_DELAY_MAX_S, self._release, then)
         self._has_recent.set()
@@ -121,9 +129,15 @@ class SavedRegistrations:
             for then in waiting:
                 self._release(then)
 
+    async def _save_early(self) -> None:
+        while True:
+            await self._has_many_recent.wait()
+            self._has_many_recent.clear()
+            await self.save()
+
     async def _update_file(self, write: Callable[[Saved], None]) -> None:
         async with self._file_lock:
-            recent = [command for _, command in sorted(self._recent)]
+            recent = [command for _, command in self._recent]
             content = self._saved._replace(commands=self._saved.commands + recent)
             await asyncio.to_thread(write, content)
 
@@ -167,8 +181,7 @@ class SavedRegistrations:
                     if (index == self._index and not self._recent) or not created:
                         return
                     self._saved = Saved(status.node_id, created, await self._encode(catalog))
-                newer = [(at, command) for at, command in self._recent if at > applied]
-                self._recent = deque(newer, RECENT_WRITES_MAX)
+                self._recent = [(at, command) for at, command in self._recent if at > applied]
                 await self._update_file(self._file.replace)
                 self._index = index
 
