@@ -1,4 +1,4 @@
-"""The IDs of the built-in ACL objects. The command line uses them without importing the store."""
+"""The built-in ACL IDs and values. The command line uses them without importing the store."""
 
 from typing import Final
 
@@ -8,3 +8,5 @@ READ_ONLY_ID: Final = "00000000-0000-0000-0000-000000000002"
 """ID of the policy that allows reading everything."""
 ANONYMOUS_ID: Final = "00000000-0000-0000-0000-000000000002"
 """Accessor of the anonymous token, which applies to requests without a token."""
+HIDDEN: Final = "<hidden>"
+"""Returned in place of a secret, if the caller may not read it or only its hash is stored."""

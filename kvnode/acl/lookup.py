@@ -6,7 +6,6 @@ import json
 import re
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Sequence
-from functools import cached_property
 from threading import Lock
 from typing import Final, TypeVar
 
@@ -36,6 +35,8 @@ from kvnode.acl.rules import (
 from kvnode.acl.templates import TEMPLATES, expand, is_built_in, is_identity_name
 from kvnode.errors import PermissionDenied
 from kvnode.gocompat.go_text import quote
+from kvnode.scheduling.steps import finish
+from kvnode.store.acl_indexes import IndexedRows, Indexing, Summary
 from kvnode.store.commands.acl import AclRow, read_acl_row, read_acl_rows
 from kvnode.store.engine import RowSource
 
@@ -73,6 +74,9 @@ _DISCOVERY_RULES: Final = (
 )
 """The rules that let a service identity discover all nodes and services."""
 _NAME: Final = re.compile(rb'"name":("(?:[^"\\]|\\.)*")')
+_EXACT: Final = "="
+_ANY_CASE: Final = "~"
+"""The prefixes of a name's two labels in ``BY_NAME``."""
 _PLAIN_SECRET: Final = re.compile(rb'"secret":"(\w+)"')
 
 
@@ -236,51 +240,54 @@ def find_all(source: RowSource, kind: type[D], since: str = "") -> Iterator[D]:
         yield from_row(kind, row)
 
 
-def find_named(source: RowSource, kind: type[N], name: str) -> N | None:
-    """Return the policy or role with a name, including the built-in policies. This scans all of them."""
+def _summarize_name(row: AclRow) -> Summary:
+    match = _NAME.search(row.document)  # avoids decoding the rules
+    name: str = json.loads(match[1]) if match else ""
+    return Summary((_EXACT + name, _ANY_CASE + name.lower()), len(row.document))
+
+
+BY_NAME: Final = {kind: Indexing(KINDS[kind], _summarize_name) for kind in (Policy, Role)}
+"""The indexes of policies and roles. Their sizes are those of the documents."""
+_BY_METHOD: Final = Indexing(
+    KINDS[BindingRule], lambda row: Summary((from_row(BindingRule, row).method,))
+)
+
+
+def find_named(source: IndexedRows, kind: type[N], name: str) -> N | None:
+    """Return the policy or role with a name, including the built-in policies."""
     for policy in built_in_policies(source):
         if policy.name == name and isinstance(policy, kind):
             return policy
-    needle = json.dumps(name).encode()  # only rows that contain the name are decoded
-    for row in read_acl_rows(source, KINDS[kind]):
-        if needle in row.document and (found := from_row(kind, row)).name == name:
-            return found
-    return None
+    return find(source, kind, id_of_name(source, kind, name))
 
 
-class NameIndex:
-    """Resolves many names of policies or roles with at most one scan. It is valid until a row changes."""
+def id_of_name(
+    source: IndexedRows, kind: type[Policy | Role], name: str, *, any_case: bool = False
+) -> str:
+    """Return the ID of the policy or role with a name, or "" if there is none.
 
-    def __init__(self, source: RowSource, kind: type[Policy | Role]) -> None:
-        self._source = source
-        self._kind = kind
-
-    def find(self, name: str) -> str:
-        """Return the ID for a name, or "" if there is none."""
-        return self._ids.get(name, "")
-
-    def find_any_case(self, name: str) -> str:
-        """Like ``find``, but ignore case. Of several matches, the name in lower case is preferred."""
-        return self.find(name.lower()) or self._folded_ids.get(name.lower(), "")
-
-    @cached_property
-    def _ids(self) -> dict[str, str]:
-        built_in = built_in_policies(self._source) if self._kind is Policy else []
-        ids = {policy.name: policy.row_id for policy in built_in}
-        for row in read_acl_rows(self._source, KINDS[self._kind]):
-            if match := _NAME.search(row.document):  # avoids decoding the rules
-                ids.setdefault(json.loads(match[1]), row.row_id)
-        return ids
-
-    @cached_property
-    def _folded_ids(self) -> dict[str, str]:
-        return {name.lower(): row_id for name, row_id in self._ids.items()}
+    With ``any_case``, the exact name is preferred, and then the name in lower case.
+    """
+    built_in = {
+        each.name: each.row_id for each in built_in_policies(source) if isinstance(each, kind)
+    }
+    index = finish(source.indexing(BY_NAME[kind]))
+    for label in (name, name.lower()) if any_case else (name,):
+        if row_id := built_in.get(label) or min(index.ids(_EXACT + label), default=""):
+            return row_id
+    return max(index.ids(_ANY_CASE + name.lower()), default="") if any_case else ""
 
 
-def binding_rule_rows(source: RowSource, method: str) -> list[AclRow]:
-    """Return the rows of an auth method's binding rules, without decoding any rule."""
-    needle = b'"method":' + json.dumps(method).encode()
-    return [row for row in read_acl_rows(source, KINDS[BindingRule]) if needle in row.document]
+def binding_rule_ids(source: IndexedRows, method: str) -> list[str]:
+    """Return the IDs of an auth method's binding rules, in order."""
+    return sorted(finish(source.indexing(_BY_METHOD)).ids(method))
+
+
+def binding_rule_rows(source: IndexedRows, method: str) -> list[AclRow]:
+    """Return the rows of an auth method's binding rules, in ID order."""
+    kind = KINDS[BindingRule]
+    rows = [read_acl_row(source.get, kind, row_id) for row_id in binding_rule_ids(source, method)]
+    return [row for row in rows if row is not None]
 
 
 def find_by_secret(source: RowSource, secret: str) -> Token | None:

@@ -17,8 +17,6 @@ ANONYMOUS: Final = "anonymous"
 """The secret of the anonymous token."""
 RESERVED: Final = "00000000-0000-0000-0000-0000000000"
 """Clients may not choose IDs with this prefix."""
-HIDDEN: Final = "<hidden>"
-"""Returned in place of a secret, if the caller may not read it or only its hash is stored."""
 
 
 class Policy(NamedTuple):

@@ -9,9 +9,9 @@ from functools import partial
 from hashlib import blake2b, sha256
 from typing import Final, cast
 
+from kvnode.acl.builtin import HIDDEN
 from kvnode.acl.lookup import find, find_policy, find_template, policies_of, roles_of
 from kvnode.acl.models import (  # fmt: skip
-    HIDDEN,
     KINDS,
     AuthMethod,
     BindingRule,

@@ -6,21 +6,24 @@ sum can also grow when one of them is updated.
 
 from __future__ import annotations
 
+import json
 import re
+from functools import lru_cache
 from typing import Final
 
 from kvnode import limits
-from kvnode.acl.lookup import find, templates_of
+from kvnode.acl.lookup import BY_NAME, find, templates_of
 from kvnode.acl.models import KINDS, Grants, Policy, Role, Template, Token, from_row, to_document
 from kvnode.acl.templates import NAME, is_built_in
 from kvnode.scheduling.steps import Steps
-from kvnode.store.commands.acl import read_acl_row, read_acl_rows
+from kvnode.store.acl_indexes import IndexedRows, Indexing, Summary
+from kvnode.store.commands.acl import AclRow, read_acl_row, read_acl_rows
 from kvnode.store.engine import RowSource
 
 _IDENTITY_BYTES: Final = 200
 """An identity or templated policy counts as a policy of this size, since it expands to several rules."""
 _LINKS: Final = re.compile(
-    rb'"(?:policies|roles)":\[[^\]]*\]|"templates":(?:"(?:[^"\\]|\\.)*"|[^"}])*'
+    rb'"(?:policies|roles)":\[(?:"(?:[^"\\]|\\.)*"|,)*\]|"templates":(?:"(?:[^"\\]|\\.)*"|[^"}])*'
 )
 """Finds the links in a stored token without decoding it."""
 
@@ -57,8 +60,8 @@ def check_token(source: RowSource, token: Token, update: Linked | None = None) -
             limits.TOKEN_RULES.check(total)
 
 
-def check_update(source: RowSource, former: Linked | None, update: Linked) -> Steps[None]:
-    """Check every token against an update of a policy, template or role, one step per row.
+def check_update(source: IndexedRows, former: Linked | None, update: Linked) -> Steps[None]:
+    """Check the tokens that link an updated policy, template or role, one step per row.
 
     Raises:
         LimitError: The update would take a token over the limit. The message names the token.
@@ -67,32 +70,46 @@ def check_update(source: RowSource, former: Linked | None, update: Linked) -> St
         former is None or (_size(update) <= _size(former) and _links(update) <= _links(former))
     ):
         return
-    total = _size(update)
-    for row in read_acl_rows(source, KINDS[Policy]):
-        total += len(row.document)
-        yield
-    affected = {update.row_id}
-    for row in read_acl_rows(source, KINDS[Role]):
-        role = from_row(Role, row)
-        total += _size(role)
-        if update.row_id in _linked_ids(role.grants):
-            affected.add(role.row_id)
-        yield
+    policies = yield from source.indexing(BY_NAME[Policy])
+    roles = yield from source.indexing(_ROLES_BY_LINK)
     has_templates = isinstance(update, Template) or any(read_acl_rows(source, KINDS[Template]))
+    total = _size(update) + policies.size + roles.size
     if total <= limits.TOKEN_RULES.maximum and not has_templates:
         return  # not even a token that links everything is over the limit
+    tokens = yield from source.indexing(_TOKENS_BY_LINK)
     checked: set[bytes] = set()
-    for row in read_acl_rows(source, KINDS[Token]):
-        links = b"".join(_LINKS.findall(row.document))
-        if links not in checked:
-            checked.add(links)
-            token = from_row(Token, row)
-            if not affected.isdisjoint([*_linked_ids(token.grants), *token.roles]):
+    for affected in (update.row_id, *roles.ids(update.row_id)):
+        for accessor in tokens.ids(affected):
+            row = read_acl_row(source.get, KINDS[Token], accessor)
+            if row is not None and (links := _encoded_links(row)) not in checked:
+                checked.add(links)
                 try:
-                    check_token(source, token, update)
+                    check_token(source, from_row(Token, row), update)
                 except limits.LimitError as error:
-                    raise limits.LimitError(f"for the token {token.row_id}, {error}") from error
+                    raise limits.LimitError(f"for the token {accessor}, {error}") from error
+            yield
         yield
+
+
+def _summarize_role(row: AclRow) -> Summary:
+    role = from_row(Role, row)
+    return Summary(tuple(set(_linked_ids(role.grants))), _size(role))
+
+
+def _encoded_links(token: AclRow) -> bytes:
+    return b",".join(_LINKS.findall(token.document))
+
+
+@lru_cache(maxsize=64)
+def _summarize_links(encoded: bytes) -> Summary:
+    """Return the IDs that a token links. The tokens of logins mostly share one result."""
+    links = json.loads(b"{%b}" % encoded)
+    templates = [link[0] for link in links.get("templates", ())]
+    return Summary(tuple({*links.get("policies", ()), *links.get("roles", ()), *templates}))
+
+
+_ROLES_BY_LINK: Final = Indexing(KINDS[Role], _summarize_role)
+_TOKENS_BY_LINK: Final = Indexing(KINDS[Token], lambda row: _summarize_links(_encoded_links(row)))
 
 
 def _linked_ids(grants: Grants) -> list[str]:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from kvnode import limits
-from kvnode.acl.lookup import READ_ONLY, NameIndex, find_template
+from kvnode.acl.lookup import READ_ONLY, find_template, id_of_name
 from kvnode.acl.models import BIND_TYPES, TEMPLATED, BindingRule, Grants, Policy, Role
 from kvnode.acl.templates import is_identity_name, no_such_template, template_variable
 from kvnode.auth.identity import Identity, LoginError
@@ -17,7 +17,7 @@ from kvnode.auth.token_review import ACCOUNT_FIELDS
 from kvnode.errors import BadRequest
 from kvnode.gocompat.go_text import quote
 from kvnode.gocompat.regexp import PatternBudget, parse_pattern
-from kvnode.store.engine import RowSource
+from kvnode.store.acl_indexes import IndexedRows
 
 _VARIABLE: Final = re.compile(r"\$\{([^{}]*)\}")
 _SKIPPED_MAX: Final = 200
@@ -162,7 +162,7 @@ def _bind_value(
 
 
 def resolve(
-    source: RowSource, bindings: list[Binding], datacenter: str
+    source: IndexedRows, bindings: list[Binding], datacenter: str
 ) -> tuple[Grants, tuple[str, ...]]:
     """Return the grants and role IDs of a new token. Unknown roles and policies are left out.
 
@@ -173,34 +173,34 @@ def resolve(
     def of_type(bind_type: str) -> list[Binding]:
         return [binding for binding in bindings if binding.bind_type == bind_type]
 
-    def ids(bind_type: str, names: NameIndex) -> tuple[str, ...]:
-        found = {_linked_id(names, each) for each in of_type(bind_type)}
+    def ids(bind_type: str) -> tuple[str, ...]:
+        found = {_linked_id(source, each) for each in of_type(bind_type)}
         return tuple(sorted(found - {""}))
 
     for template in dict.fromkeys([each.name for each in of_type(TEMPLATED)]):
         if find_template(source, template) is None:
             raise LoginError(no_such_template(template))
     grants = Grants(
-        ids("policy", NameIndex(source, Policy)),
+        ids("policy"),
         tuple([(each.name,) for each in of_type("service")]),
         tuple([(each.name, datacenter) for each in of_type("node")]),
         tuple([(each.name, each.variable) for each in of_type(TEMPLATED)]),
     )
-    return grants, ids("role", NameIndex(source, Role))
+    return grants, ids("role")
 
 
-def missing_links(source: RowSource, bindings: list[Binding]) -> list[Binding]:
+def missing_links(source: IndexedRows, bindings: list[Binding]) -> list[Binding]:
     """Return the bindings that ``resolve`` leaves out, because their role or policy does not exist."""
-    indexes = {"policy": NameIndex(source, Policy), "role": NameIndex(source, Role)}
     return [
         each
         for each in bindings
-        if each.bind_type in indexes and not _linked_id(indexes[each.bind_type], each)
+        if each.bind_type in ("policy", "role") and not _linked_id(source, each)
     ]
 
 
-def _linked_id(names: NameIndex, binding: Binding) -> str:
-    return names.find(binding.name) or names.find_any_case(binding.name)
+def _linked_id(source: IndexedRows, binding: Binding) -> str:
+    kind = Policy if binding.bind_type == "policy" else Role
+    return id_of_name(source, kind, binding.name, any_case=True)
 
 
 def _bind(rule: BindingRule, variables: Mapping[str, str]) -> Binding:

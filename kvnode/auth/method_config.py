@@ -13,7 +13,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from kvnode import limits
-from kvnode.acl.models import HIDDEN
+from kvnode.acl.builtin import HIDDEN
 from kvnode.auth.fetch import redacted, scheme_of, tls_context
 from kvnode.auth.key_sets import KeySet, KeySource
 from kvnode.gocompat.go_text import INT64_MAX, parse_duration_ns, quote

@@ -50,6 +50,6 @@ no waiting (it notifies ``Store.listeners``), no syncs (the replica decides when
 ``commands`` defines the commands and their handlers, starting with ``commands.base``. ``encoding`` defines
 the stored formats. ``batch`` and ``apply`` are the write path, and ``precompute`` speeds up large deletes.
 ``readable``, ``view``, ``prefix_scan``, ``paging`` and ``catalog_reads`` are the read path, and ``lists``
-reads it through ``cache``. ``snapshot`` and ``rebuild`` fill a new engine.
-``DESIGN.md`` gives the rationale.
+reads it through ``cache``. ``acl_indexes`` finds ACL rows by name. ``snapshot`` and ``rebuild`` fill a new
+engine. ``DESIGN.md`` gives the rationale.
 """

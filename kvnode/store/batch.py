@@ -159,6 +159,7 @@ class Batch:
         "_measured_bytes",
         "_measured_rows",
         "_sorted",
+        "acl_rows",
         "admin_changes",
         "changes",
         "changes_client_limits",
@@ -226,6 +227,8 @@ class Batch:
         self.changes: list[Change] = []
         self.admin_changes: list[AdminChange] = []
         """The current entry's administrative changes, which ``end_entry`` records."""
+        self.acl_rows: list[tuple[str, str]] = []
+        """The kinds and IDs of the ACL rows that this batch has written or removed."""
         self.emptied: tuple[tuple[bytes, bytes], ...] = ()
         """Large deleted ranges of raw keys. They contain only the rows that ``overlay`` holds."""
         self.cleared: tuple[tuple[bytes, bytes], ...] = ()
@@ -387,6 +390,7 @@ class Batch:
             self._note_deleted(part.deleted)
         self.changes += part.changes
         self.admin_changes += part.admin_changes
+        self.acl_rows += part.acl_rows
         self._add_usage(part.usage)
         self.emptied += part.emptied
         if part.staged_rows is not None:

@@ -12,6 +12,7 @@ from typing import Final
 from kvnode.errors import AWAITING_DATA, CorruptLog, NoLeader, NotNow, Reason
 from kvnode.feature_levels import LEVEL
 from kvnode.scheduling.steps import Steps, finish, free
+from kvnode.store.acl_indexes import IndexedRows
 from kvnode.store.apply import apply_entries, notify_listeners
 from kvnode.store.batch import Batch
 from kvnode.store.cache.read_cache import ReadCache
@@ -93,6 +94,7 @@ class Store(ReadableStore):
 
     Attributes:
         engine: Holds the data. Only the store writes to it.
+        acl_rows: The engine's rows with the indexes of the ACLs. It is replaced together with the engine.
         client_limits: The rate limits by client. They are held in memory, because every request needs them.
         is_discarded: Whether the data was given up for a snapshot. No request may be served then.
         listeners: Maps each class in ``changes`` to a callback that takes its fields. Callbacks run in
@@ -112,6 +114,7 @@ class Store(ReadableStore):
         "_ring_first",
         "_ring_last",
         "_scratches",
+        "acl_rows",
         "client_limits",
         "engine",
         "is_discarded",
@@ -158,6 +161,7 @@ class Store(ReadableStore):
         self.is_discarded = False
         history.finish_trim(engine, self.meta)
         self.engine = engine
+        self.acl_rows = IndexedRows(engine)
 
     def level(self) -> int:
         """Return the cluster's feature level. The highest one is cached, because it is never lowered."""
@@ -290,6 +294,8 @@ class Store(ReadableStore):
             self._ring_first = 0 if first == 1 else first
         self.meta = meta
         self._quotas = batch.quotas
+        if batch.acl_rows:
+            self.acl_rows.note(batch.acl_rows)
         if batch.changes_client_limits:
             self.client_limits = read_client_limits(self.engine)
         is_in_overlay = batch.spill is None and batch.staged_rows is None

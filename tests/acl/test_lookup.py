@@ -7,8 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode.acl import authorizer, lookup
-from kvnode.acl.models import Grants, Policy, Role, Token, put
+from kvnode.acl import authorizer, lookup, sizes
+from kvnode.acl.models import BindingRule, Grants, Policy, Role, Template, Token, put
 from kvnode.acl.rules import Access, Rule
 from kvnode.acl.shared_rules import SharedRules
 from kvnode.config.hcl import parse_hcl
@@ -36,14 +36,14 @@ def test_lookup_by_name_decodes_only_candidate_rows(
         return real(kind, row)
 
     monkeypatch.setattr(lookup, "from_row", counted)
-    found = lookup.find_named(store.engine, Role, "role-77")
+    found = lookup.find_named(store.acl_rows, Role, "role-77")
     assert found is not None
     assert found.row_id == "id-077"
-    assert read == ["id-005", "id-077"]
-    assert lookup.find_named(store.engine, Role, "role") is None
-    assert lookup.find_named(store.engine, Role, lookup.MANAGEMENT.name) is None
-    assert lookup.find_named(store.engine, Policy, "role-8") is not None
-    builtin = lookup.find_named(store.engine, Policy, lookup.MANAGEMENT.name)
+    assert read == ["id-077"]
+    assert lookup.find_named(store.acl_rows, Role, "role") is None
+    assert lookup.find_named(store.acl_rows, Role, lookup.MANAGEMENT.name) is None
+    assert lookup.find_named(store.acl_rows, Policy, "role-8") is not None
+    builtin = lookup.find_named(store.acl_rows, Policy, lookup.MANAGEMENT.name)
     assert builtin is lookup.MANAGEMENT
 
 
@@ -85,7 +85,7 @@ def test_an_auth_method_is_deleted_without_decoding_tokens(
     store.apply_batch([(1, AclWrite(0, tuple(map(put, tokens))))])
     decode = Mock(wraps=lookup.from_row)
     monkeypatch.setattr(lookup, "from_row", decode)
-    change = finish(plan_method_removal("gone", store.engine))
+    change = finish(plan_method_removal("gone", store.acl_rows))
     own = [("token", "own"), ("token", "quoting-own"), ("secret", "s"), ("secret", "w")]
     assert change.removals == [("auth-method", "gone"), *own]
     assert decode.call_count == 0
@@ -131,3 +131,76 @@ def test_large_rule_set_is_merged_once_for_all_tokens(monkeypatch: pytest.Monkey
     rules[7] = rules[7]._replace(access=Access.DENY)
     changed = resolve(default_allow=False)
     assert not changed.allows("key", Access.READ, b"merged/7/")
+
+
+class CountingEngine(MemoryEngine):
+    """Counts the rows that are read."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.reads = 0
+        get = self.get
+
+        def counting_get(raw: bytes) -> bytes | None:
+            self.reads += 1
+            return get(raw)
+
+        self.get = counting_get
+
+    def scan(self, *bounds: Any, **options: Any) -> Any:
+        for row in super().scan(*bounds, **options):
+            self.reads += 1
+            yield row
+
+
+class Acls:
+    def __init__(self) -> None:
+        self.engine = CountingEngine()
+        self.store = Store(self.engine)
+
+    def write(self, *values: Any, removals: tuple[tuple[str, str], ...] = ()) -> None:
+        index = self.store.applied_index
+        self.store.apply_batch([(index + 1, AclWrite(index, tuple(map(put, values)), removals))])
+
+
+def test_work_for_a_team_does_not_grow_with_the_number_of_teams() -> None:
+    acls, costs = Acls(), []
+    acls.write(Template("any"))  # with a template, an update checks the tokens
+    for number in range(50):
+        name, before, rows = f"team{number}", acls.engine.reads, acls.store.acl_rows
+        policy = Policy(f"p{number}", name)
+        role = Role(f"r{number}", name, grants=Grants((policy.row_id,)))
+        token = Token(f"t{number}", name, roles=(role.row_id,))
+        acls.write(policy, role, token, BindingRule(f"b{number}", name, "role", name))
+        assert lookup.id_of_name(rows, Policy, name) == policy.row_id
+        assert lookup.id_of_name(rows, Role, name.upper(), any_case=True) == role.row_id
+        assert [row.row_id for row in lookup.binding_rule_rows(rows, name)] == [f"b{number}"]
+        finish(sizes.check_update(rows, policy, policy._replace(rules="#")))
+        costs.append(acls.engine.reads - before)
+    assert costs[-1] == costs[1]
+
+
+def test_names_follow_renames_removals_and_snapshots() -> None:
+    acls = Acls()
+
+    def ids() -> list[str]:
+        return [lookup.id_of_name(acls.store.acl_rows, Role, name) for name in ("a", "b")]
+
+    acls.write(Role("1", "a"))
+    assert ids() == ["1", ""]
+    acls.write(Role("1", "b"), Role("2", "a"))
+    assert ids() == ["2", "1"]
+    acls.write(removals=(("role", "1"),))
+    assert ids() == ["2", ""]
+    acls.store.replace(MemoryEngine())
+    assert ids() == ["", ""]
+
+
+def test_index_that_a_write_interrupts_is_not_reused() -> None:
+    acls = Acls()
+    acls.write(Role("1", "a"), Role("2", "b"))
+    steps = acls.store.acl_rows.indexing(lookup.BY_NAME[Role])
+    next(steps)
+    acls.write(Role("1", "renamed"))
+    finish(steps)
+    assert lookup.id_of_name(acls.store.acl_rows, Role, "renamed") == "1"

@@ -9,8 +9,9 @@ import json
 import pytest
 from structlog.testing import capture_logs
 
+from kvnode.acl.builtin import HIDDEN
 from kvnode.acl.lookup import find
-from kvnode.acl.models import HIDDEN, Person, Token, as_stored
+from kvnode.acl.models import Person, Token, as_stored
 from kvnode.feature_levels import LEVEL
 from kvnode.features import Feature
 from tests.support.acl.client import AclClient, secret_for, start_with_acls

@@ -113,9 +113,9 @@ async def test_large_descriptions_do_not_prevent_the_deletion_of_a_method(acl_cl
     }
     for _ in range(ENTRY_BYTES_MAX // 96_000 + 1):
         await acl_client.make("binding-rule", **rule)
-    engine = acl_client.node.replica.store.engine
-    command = finish(plan_method_removal("m", engine)).command(0)
-    assert len(encode(with_changes(command, engine, NOBODY))) < ENTRY_BYTES_MAX
+    rows = acl_client.node.replica.store.acl_rows
+    command = finish(plan_method_removal("m", rows)).command(0)
+    assert len(encode(with_changes(command, rows, NOBODY))) < ENTRY_BYTES_MAX
     await send(acl_client, "DELETE", "/v1/acl/auth-method/m")
     assert summary(await changes(acl_client, "kind=auth-method"))[0][0] == "delete"
 
@@ -124,9 +124,9 @@ async def test_deletion_of_many_tokens_reads_their_role_once(acl_client):
     await prepare(acl_client, CONFIG)
     for number in range(5):
         await login(acl_client, signed(sub=str(number)))
-    engine = acl_client.node.replica.store.engine
-    source = Mock(wraps=engine)
-    command = with_changes(finish(plan_method_removal("m", engine)).command(0), source, NOBODY)
+    rows = acl_client.node.replica.store.acl_rows
+    source = Mock(wraps=rows)
+    command = with_changes(finish(plan_method_removal("m", rows)).command(0), source, NOBODY)
     tokens = [json.loads(change.old) for change in command.changes if change.kind == "login"]
     assert [token["Roles"][0]["Name"] for token in tokens] == ["team-red"] * 5
     read = [call.args[0] for call in source.get.call_args_list]

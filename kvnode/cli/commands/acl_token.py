@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from kvnode.acl.models import HIDDEN
+from kvnode.acl.builtin import HIDDEN
 from kvnode.cli.acl import grants, objects
 from kvnode.cli.acl.objects import Description, Display, Format, FormatOption
 from kvnode.cli.acl.text import Item

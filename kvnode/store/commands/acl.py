@@ -131,12 +131,14 @@ def write_acl(batch: Batch, index: int, command: AclWrite) -> Steps[Result]:
         old = batch.get(raw)
         created = index if old is None else _decode(raw, old).create_index
         batch.put(raw, marked(raw, _HEAD.pack(_VERSION, created, index) + document), old)
+        batch.acl_rows.append((kind, row_id))
         yield
     for kind, row_id in command.removals:
         raw = raw_acl_key(kind, row_id)
         old = batch.get(raw)
         if old is not None:
             batch.remove(raw, old)
+            batch.acl_rows.append((kind, row_id))
         yield
     batch.admin_changes += command.changes
     advance_index(batch, index, QUERY_INDEX if is_query else ACL_INDEX)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.acl.models import HIDDEN
+from kvnode.acl.builtin import HIDDEN
 from kvnode.feature_levels import LEVEL
 from tests.support import released
 from tests.support.balanced import Client, WireFrom

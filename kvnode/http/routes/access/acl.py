@@ -17,7 +17,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
-from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID
+from kvnode.acl.builtin import ANONYMOUS_ID, HIDDEN, MANAGEMENT_ID
 from kvnode.acl.errors import acl_not_found
 from kvnode.acl.filtered_store import has_permission
 from kvnode.acl.lookup import (
@@ -31,7 +31,6 @@ from kvnode.acl.lookup import (
 )
 from kvnode.acl.models import (
     BOOTSTRAP,
-    HIDDEN,
     SECRET,
     Grants,
     Policy,
@@ -77,10 +76,10 @@ from kvnode.http.unimplemented_options import reject
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.scheduling.steps import Steps
+from kvnode.store.acl_indexes import IndexedRows
 from kvnode.store.commands.acl import AclPut, read_acl_row
 from kvnode.store.commands.cluster import read_level
 from kvnode.store.commands.permissions import Access, Permission
-from kvnode.store.engine import Engine
 from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
 
@@ -89,6 +88,8 @@ _ASK_A_SERVER: Final = (
     "; a server has acl_initial_management, so send this request to a server. If this node was promoted to "
     "one, reset the bootstrap"
 )
+_INLINE_POLICY_BYTES_MAX: Final = 512
+"""Parsing a shorter policy costs less than handing it to a thread."""
 _BUILT_IN_NAMES: Final = {policy.row_id: policy.name for policy in (MANAGEMENT, READ_ONLY)}
 _TOKEN_FILTERS: Final = (
     Parameter("policy", "Only tokens that link the policy with this ID."),
@@ -209,8 +210,8 @@ class AclRoutes:
             description="Bootstrap Token (Global Management)", grants=Grants((MANAGEMENT_ID,))
         )
 
-        def plan(engine: Engine) -> AclChange:
-            done = read_acl_row(engine.get, *BOOTSTRAP)
+        def plan(source: IndexedRows) -> AclChange:
+            done = read_acl_row(source.get, *BOOTSTRAP)
             index = 0 if done is None else done.modify_index
             access = self._access
             if (done is not None or access.is_bootstrap_closed) and not self._is_reset(index):
@@ -219,12 +220,12 @@ class AclRoutes:
                     f"Permission denied: ACL bootstrap no longer allowed (reset index: {index}){advice}",
                     reason=Reason.ALREADY_BOOTSTRAPPED,
                 )
-            self._check_unused(engine, token.row_id, secret)
+            self._check_unused(source, token.row_id, secret)
             return AclChange(
-                [*token_rows(token, read_level(engine.get)), AclPut(*BOOTSTRAP, b"")],
+                [*token_rows(token, read_level(source.get)), AclPut(*BOOTSTRAP, b"")],
                 (),
                 lambda index: (
-                    {"ID": secret} | token_json(engine, with_indexes(token, index), secret)
+                    {"ID": secret} | token_json(source, with_indexes(token, index), secret)
                 ),
             )
 
@@ -249,7 +250,7 @@ class AclRoutes:
         return self._rows.read(
             request,
             lambda _: self._access.token(secret),
-            lambda engine, token: token_json(engine, token, secret),
+            lambda source, token: token_json(source, token, secret),
         )
 
     def tokens(self, request: Request) -> Read:
@@ -274,18 +275,18 @@ class AclRoutes:
         """Read a token by its accessor ID. Its secret requires `acl:write`."""
         accessor = acl_requests.require_id(request, "token")
 
-        def to_json(engine: Engine, token: Token) -> Mapping[str, object]:
+        def to_json(source: IndexedRows, token: Token) -> Mapping[str, object]:
             is_shown = _shows_secrets(request, request.store())
-            document = token_json(engine, token, self._access.secret_of(token) if is_shown else "")
+            document = token_json(source, token, self._access.secret_of(token) if is_shown else "")
             if _EXPANDED.is_given(request.options):
-                return {**document, **expansion_json(engine, token), **self._agent_json()}
+                return {**document, **expansion_json(source, token), **self._agent_json()}
             return document
 
-        return self._rows.read(request, lambda engine: self._find_token(engine, accessor), to_json)
+        return self._rows.read(request, lambda source: self._find_token(source, accessor), to_json)
 
-    def _find_token(self, engine: Engine, accessor: str) -> Token | None:
+    def _find_token(self, source: IndexedRows, accessor: str) -> Token | None:
         """Return a stored or built-in token, unless it has expired."""
-        token = self._access.by_accessor(engine, accessor)
+        token = self._access.by_accessor(source, accessor)
         return None if token is None or token.has_expired(self._replica.wall_clock.now()) else token
 
     def create_token(self, request: Request) -> Read:
@@ -305,22 +306,22 @@ class AclRoutes:
             secret_id=secret,
         )
 
-        def plan(engine: Engine) -> AclChange:
-            self._check_unused(engine, accessor, secret)
-            token = acl_requests.read_token(fields, engine, created)
-            expired = expired_token_rows(engine, self._replica.wall_clock, accessor)
-            return _plan_token(engine, token, secret)._replace(removals=expired)
+        def plan(source: IndexedRows) -> AclChange:
+            self._check_unused(source, accessor, secret)
+            token = acl_requests.read_token(fields, source, created)
+            expired = expired_token_rows(source, self._replica.wall_clock, accessor)
+            return _plan_token(source, token, secret)._replace(removals=expired)
 
         return self._rows.change(plan)
 
-    def _check_unused(self, engine: Engine, accessor: str, secret: str) -> None:
+    def _check_unused(self, source: IndexedRows, accessor: str, secret: str) -> None:
         """Reject an ID that is the accessor or the secret of another token. Accessors are not secret."""
         configured = [token.secret for token in self._access.built_in()]
         for name, value in (("AccessorID", accessor), ("SecretID", secret)):
             is_secret = hashed(value) in configured or read_acl_row(
-                engine.get, SECRET, hashed(value)
+                source.get, SECRET, hashed(value)
             )
-            if is_secret or find(engine, Token, value) is not None:
+            if is_secret or find(source, Token, value) is not None:
                 raise ApiError(500, f"Invalid Token: {name} is already in use")
 
     def update_token(self, request: Request) -> Read:
@@ -336,16 +337,16 @@ class AclRoutes:
         if given and given != accessor:
             raise ApiError(400, "Bad request: Token Accessor ID in URL and payload do not match")
 
-        def plan(engine: Engine) -> AclChange:
-            existing = self._find_token(engine, accessor)
+        def plan(source: IndexedRows) -> AclChange:
+            existing = self._find_token(source, accessor)
             if existing is None:
                 raise ApiError(500, f"Cannot find token {quote(accessor)}")
             if secret not in ("", HIDDEN):
                 if hashed(secret) != existing.secret:
                     raise ApiError(500, "Changing a tokens SecretID is not permitted")
                 existing = existing._replace(secret_id=secret)  # it may have been unknown
-            token = acl_requests.read_token_update(fields, engine, existing)
-            return _plan_token(engine, token, self._access.secret_of(token))
+            token = acl_requests.read_token_update(fields, source, existing)
+            return _plan_token(source, token, self._access.secret_of(token))
 
         return self._rows.change(plan, request)
 
@@ -353,11 +354,11 @@ class AclRoutes:
         secret = str(uuid.uuid4())
         created = new_token(secret, self._replica.wall_clock.now())
 
-        def plan(engine: Engine) -> AclChange:
-            existing = self._find_token(engine, accessor)
+        def plan(source: IndexedRows) -> AclChange:
+            existing = self._find_token(source, accessor)
             if existing is None:
                 raise acl_not_found()
-            description = acl_requests.read_clone_description(fields, engine, existing)
+            description = acl_requests.read_clone_description(fields, source, existing)
             token = existing._replace(
                 row_id=created.row_id,
                 secret=created.secret,
@@ -367,7 +368,7 @@ class AclRoutes:
                 description=description or existing.description,
                 person=None,  # the clone's writes must not appear under that person's name
             )
-            return _plan_token(engine, token, secret)
+            return _plan_token(source, token, secret)
 
         return self._rows.change(plan)
 
@@ -377,8 +378,8 @@ class AclRoutes:
         if accessor == ANONYMOUS_ID:
             raise ApiError(500, "Delete operation not permitted on the anonymous token")
 
-        def plan(engine: Engine) -> AclChange:
-            existing = find(engine, Token, accessor)
+        def plan(source: IndexedRows) -> AclChange:
+            existing = find(source, Token, accessor)
             configured = [token.secret for token in self._access.built_in()]
             # Removing the row of a configured secret would leave that secret with all rights.
             if existing.secret in configured if existing else accessor == MANAGEMENT_ID:
@@ -407,14 +408,16 @@ class AclRoutes:
     def policy(self, request: Request) -> Read:
         """Read a policy by its ID."""
         row_id = acl_requests.require_id(request, "policy")
-        return self._read_policy(request, lambda engine: find_policy(engine, row_id))
+        return self._read_policy(request, lambda source: find_policy(source, row_id))
 
     def policy_named(self, request: Request) -> Read:
         """Read a policy by its name."""
         name = acl_requests.require_name(request, "policy Name")
-        return self._read_policy(request, lambda engine: find_named(engine, Policy, name))
+        return self._read_policy(request, lambda source: find_named(source, Policy, name))
 
-    def _read_policy(self, request: Request, find_it: Callable[[Engine], Policy | None]) -> Read:
+    def _read_policy(
+        self, request: Request, find_it: Callable[[IndexedRows], Policy | None]
+    ) -> Read:
         return self._rows.read(
             request,
             find_it,
@@ -430,14 +433,16 @@ class AclRoutes:
             message = f"Changing the Rules for the builtin {_BUILT_IN_NAMES[row_id]} policy"
             raise ApiError(500, f"{message} is not permitted")
 
-        def plan(engine: Engine) -> AclChange | Steps[AclChange]:
-            existing = find(engine, Policy, row_id)
+        def plan(source: IndexedRows) -> AclChange | Steps[AclChange]:
+            existing = find(source, Policy, row_id)
             if existing is None and not is_new:
                 raise ApiError(500, f"cannot find policy {row_id}")
-            policy = acl_requests.read_policy(fields, engine, row_id)
+            policy = acl_requests.read_policy(fields, source, row_id)
             change = with_warning(plan_put(existing, policy, policy_json), policy)
-            return within_limits(engine, existing, policy, change)
+            return within_limits(source, existing, policy, change)
 
+        if len(request.body) <= _INLINE_POLICY_BYTES_MAX:
+            return self._rows.change_in_slices(request, plan)
         return self._rows.change_after(partial(acl_requests.read_ahead, fields), request, plan)
 
     def delete_policy(self, request: Request) -> Read:
@@ -467,14 +472,14 @@ class AclRoutes:
         """Read a role by its ID."""
         row_id = acl_requests.require_id(request, "role")
         return self._rows.read(
-            request, lambda engine: find(engine, Role, row_id), role_json, ApiError(404, "")
+            request, lambda source: find(source, Role, row_id), role_json, ApiError(404, "")
         )
 
     def role_named(self, request: Request) -> Read:
         """Read a role by its name."""
         name = acl_requests.require_name(request, "role Name")
         return self._rows.read(
-            request, lambda engine: find_named(engine, Role, name), role_json, ApiError(404, "")
+            request, lambda source: find_named(source, Role, name), role_json, ApiError(404, "")
         )
 
     def write_role(self, request: Request) -> Coroutine[Any, Any, Response]:
@@ -482,13 +487,13 @@ class AclRoutes:
         fields = acl_requests.decode_body(request.body, "Role")
         row_id, is_new = acl_requests.row_id(fields, request, "Role", "role")
 
-        def plan(engine: Engine) -> AclChange | Steps[AclChange]:
-            existing = find(engine, Role, row_id)
+        def plan(source: IndexedRows) -> AclChange | Steps[AclChange]:
+            existing = find(source, Role, row_id)
             if existing is None and not is_new:
                 raise ApiError(500, f"cannot find role {row_id}")
-            role = acl_requests.read_role(fields, engine, row_id)
-            change = plan_put(existing, role, partial(role_json, engine))
-            return within_limits(engine, existing, role, change)
+            role = acl_requests.read_role(fields, source, row_id)
+            change = plan_put(existing, role, partial(role_json, source))
+            return within_limits(source, existing, role, change)
 
         return self._rows.change_in_slices(request, plan)
 
@@ -509,12 +514,12 @@ def _shows_secrets(request: Request, store: ReadableStore) -> bool:
     return may_read and not _HIDE_SECRETS.is_given(request.options)
 
 
-def _plan_token(engine: Engine, token: Token, secret: str) -> AclChange:
+def _plan_token(source: IndexedRows, token: Token, secret: str) -> AclChange:
     """Plan the write of a token. The response shows ``secret`` unless it is empty."""
     return AclChange(
-        token_rows(token, read_level(engine.get)),
+        token_rows(token, read_level(source.get)),
         (),
-        lambda index: token_json(engine, with_indexes(token, index), secret),
+        lambda index: token_json(source, with_indexes(token, index), secret),
     )
 
 

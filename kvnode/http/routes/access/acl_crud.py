@@ -22,7 +22,7 @@ from kvnode.acl import sizes
 from kvnode.acl.advice import literal_warning, overlap_warning
 from kvnode.acl.errors import acl_not_found
 from kvnode.acl.filtered_store import require_permissions
-from kvnode.acl.lookup import each_login_token, find_all, read_rules
+from kvnode.acl.lookup import binding_rule_ids, each_login_token, read_rules
 from kvnode.acl.models import (
     KINDS,
     SECRET,
@@ -32,6 +32,7 @@ from kvnode.acl.models import (
     Role,
     Template,
     Token,
+    from_row,
     hashed,
     put,
 )
@@ -59,9 +60,17 @@ from kvnode.replica.futures import catch_up, wait_for
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Job, Steps, finish, run_slice
-from kvnode.store.commands.acl import ACL_INDEX, AclPut, AclWrite, read_acl_index, read_query_index
+from kvnode.store.acl_indexes import IndexedRows
+from kvnode.store.commands.acl import (
+    ACL_INDEX,
+    AclPut,
+    AclRow,
+    AclWrite,
+    read_acl_index,
+    read_acl_rows,
+    read_query_index,
+)
 from kvnode.store.encoding.records import Meta
-from kvnode.store.engine import Engine
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Refused, Result
 from kvnode.store.view import View
@@ -107,9 +116,9 @@ class AclChange(NamedTuple):
         return document if isinstance(document, Response) else json_response(document)
 
 
-AclPlan = Callable[[Engine], AclChange]
+AclPlan = Callable[[IndexedRows], AclChange]
 """Validates a request against the current rows, and returns its change."""
-SlicedAclPlan = Callable[[Engine], AclChange | Steps[AclChange]]
+SlicedAclPlan = Callable[[IndexedRows], AclChange | Steps[AclChange]]
 """An ``AclPlan`` that may instead return steps, one per row. No scan may stay open between two steps."""
 
 
@@ -136,19 +145,19 @@ class AclRows:
     def read(
         self,
         request: Request,
-        find: Callable[[Engine], V | None],
-        show: Callable[[Engine, V], Any],
+        find: Callable[[IndexedRows], V | None],
+        show: Callable[[IndexedRows, V], Any],
         missing: ApiError | None = None,
     ) -> Read:
         """Respond with one object as JSON. If it does not exist, raise ``missing``, or else deny access."""
         options = request.options.validated()
 
         def respond(*_: object) -> ReadResult:
-            engine = self._replica.store.engine
-            found = find(engine)
+            source = self._replica.store.acl_rows
+            found = find(source)
             if found is None:
                 raise missing or acl_not_found()
-            return ReadResult(self._current_index(), dump_json(show(engine, found)))
+            return ReadResult(self._current_index(), dump_json(show(source, found)))
 
         return Read(options, respond, self._watch(options))
 
@@ -183,7 +192,7 @@ class AclRows:
 
     def _current_index(self) -> int:
         store = self._replica.store
-        return self._reported_index(store.engine.get, store.meta)
+        return self._reported_index(store.acl_rows.get, store.meta)
 
     def _watch(self, options: QueryOptions) -> WatchCondition | None:
         def has_changed(*_: object) -> bool:
@@ -201,9 +210,9 @@ class AclRows:
         """
 
         def propose(*_: object) -> Write:
-            engine = self._replica.store.engine
-            as_of = self._read_index(engine.get)
-            change = plan(engine)
+            source = self._replica.store.acl_rows
+            as_of = self._read_index(source.get)
+            change = plan(source)
             command = self._checked(change.command(as_of), request)
             return Write(command, change.build_response, retry=self.change(plan, request))
 
@@ -234,8 +243,8 @@ class AclRows:
         while True:
             await catch_up(replica)
             require_permissions(request.store(), ACL_WRITE(request, replica.store))
-            as_of = self._read_index(replica.store.engine.get)
-            found = plan(replica.store.engine)
+            as_of = self._read_index(replica.store.acl_rows.get)
+            found = plan(replica.store.acl_rows)
             tries += 1
             change: AclChange | None
             if isinstance(found, AclChange):
@@ -244,7 +253,9 @@ class AclRows:
                 change = (
                     finish(found)
                     if tries > _SLICED_TRIES_MAX
-                    else await slices.run(self._while_unchanged(found, replica.store.engine, as_of))
+                    else await slices.run(
+                        self._while_unchanged(found, replica.store.acl_rows, as_of)
+                    )
                 )
             if change is not None:
                 access = enforced(self._access)
@@ -261,10 +272,10 @@ class AclRows:
         return await self.change_in_slices(request, plan)
 
     def _while_unchanged(
-        self, steps: Steps[AclChange], engine: Engine, as_of: int
+        self, steps: Steps[AclChange], source: IndexedRows, as_of: int
     ) -> Steps[AclChange | None]:
         """Run a plan. Return None as soon as the rows change or the engine is replaced."""
-        while self._replica.store.engine is engine and self._read_index(engine.get) == as_of:
+        while self._replica.store.acl_rows is source and self._read_index(source.get) == as_of:
             try:
                 yield run_slice(steps, _ROWS_PER_STEP, lambda: True)
             except StopIteration as end:
@@ -273,15 +284,12 @@ class AclRows:
         return None
 
 
-def plan_method_removal(name: str, engine: Engine) -> Steps[AclChange]:
+def plan_method_removal(name: str, source: IndexedRows) -> Steps[AclChange]:
     """Plan the removal of an auth method, its binding rules, and the tokens that it issued."""
     rows = [(KINDS[AuthMethod], name)]
-    for rule in find_all(engine, BindingRule):
-        if rule.method == name:
-            rows.append((KINDS[BindingRule], rule.row_id))
-        yield
+    rows += [(KINDS[BindingRule], row_id) for row_id in binding_rule_ids(source, name)]
     secrets = []
-    for found in each_login_token(engine, name):
+    for found in each_login_token(source, name):
         if found is not None:
             rows.append((KINDS[Token], found[0]))
             secrets.append(found[1])
@@ -319,11 +327,11 @@ def with_warning(change: AclChange, value: Policy | Template) -> AclChange:
 
 
 def within_limits(
-    engine: Engine, former: sizes.Linked | None, update: sizes.Linked, change: AclChange
+    source: IndexedRows, former: sizes.Linked | None, update: sizes.Linked, change: AclChange
 ) -> Steps[AclChange]:
     """Return ``change`` unless the update takes a token over the limit on its rules."""
     try:
-        yield from sizes.check_update(engine, former, update)
+        yield from sizes.check_update(source, former, update)
     except limits.LimitError as error:
         raise ApiError(400, f"Bad request: {error}") from error
     return change
@@ -334,29 +342,33 @@ def new_token(secret: str, now: datetime) -> Token:
     return Token(str(uuid.uuid4()), hashed(secret), created=stamp(now), secret_id=secret)
 
 
-def expired_token_rows(engine: Engine, clock: TimeOfDay, near: str) -> list[tuple[str, str]]:
+def expired_token_rows(source: IndexedRows, clock: TimeOfDay, near: str) -> list[tuple[str, str]]:
     """Return the rows of some expired tokens, to be removed when a new token is created.
 
     Only a few tokens are checked: those whose IDs follow ``near``, the new token's ID. IDs are random,
     so every token is checked eventually.
     """
+    kind = KINDS[Token]
     sample = islice(
-        chain(find_all(engine, Token, near), find_all(engine, Token)), _EXPIRY_SCAN_TOKENS
+        chain(read_acl_rows(source, kind, near), read_acl_rows(source, kind)), _EXPIRY_SCAN_TOKENS
     )
-    return list(
-        dict.fromkeys(
-            [row for token in sample if _is_removable(token, clock) for row in rows_of(token)]
-        )
-    )
+    expired = [from_row(Token, row) for row in dict.fromkeys(sample) if _is_removable(row, clock)]
+    return [row for token in expired for row in rows_of(token)]
 
 
-def _is_removable(token: Token, clock: TimeOfDay) -> bool:
-    """Whether a token has expired even if one member's clock is wrong (RC-83)."""
-    if not token.expires:
+def _is_removable(token: AclRow, clock: TimeOfDay) -> bool:
+    """Whether a token has expired even if one member's clock is wrong (RC-83). It is not decoded."""
+    expires = _time_after(b'"expires":"', token.document)
+    if expires is None:
         return False
-    expires = datetime.fromisoformat(token.expires).timestamp()
-    created = datetime.fromisoformat(token.created or token.expires).timestamp()
-    return clock.has_passed(expires, expires - created)
+    created = _time_after(b'"created":"', token.document)
+    return clock.has_passed(expires, 0 if created is None else expires - created)
+
+
+def _time_after(field: bytes, document: bytes) -> float | None:
+    """Return a field as Unix time. A string cannot imitate it, because the quotes in strings are escaped."""
+    text = document.partition(field)[2].partition(b'"')[0]
+    return datetime.fromisoformat(text.decode()).timestamp() if text else None
 
 
 def rows_of(token: Token) -> list[tuple[str, str]]:

@@ -11,8 +11,9 @@ from typing import Any, Final, TypeVar
 
 from kvnode import limits
 from kvnode.acl import sizes
-from kvnode.acl.lookup import NameIndex, built_in_policies, find_named, find_template, read_rules
-from kvnode.acl.models import HIDDEN, KINDS, RESERVED, Grants, Policy, Role, Template, Token, hashed
+from kvnode.acl.builtin import HIDDEN
+from kvnode.acl.lookup import built_in_policies, find_template, id_of_name, read_rules
+from kvnode.acl.models import KINDS, RESERVED, Grants, Policy, Role, Template, Token, hashed
 from kvnode.acl.rules import Rule
 from kvnode.acl.serializers import token_json
 from kvnode.acl.templates import (
@@ -28,8 +29,8 @@ from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, quote
 from kvnode.http.operations import Request
 from kvnode.net.api_error import ApiError
+from kvnode.store.acl_indexes import IndexedRows
 from kvnode.store.commands.acl import read_acl_row
-from kvnode.store.engine import RowSource
 
 D = TypeVar("D", Policy, Role)
 
@@ -134,13 +135,13 @@ def read_ahead(members: JsonFields) -> None:
         read_rules(limited_text(members, "Rules", limits.POLICY_RULES))
 
 
-def read_policy(members: JsonFields, engine: RowSource, row_id: str) -> Policy:
+def read_policy(members: JsonFields, source: IndexedRows, row_id: str) -> Policy:
     """Build a policy from a body.
 
     Raises:
         ApiError: The body is not a valid policy.
     """
-    name = _name(members, engine, Policy, row_id)
+    name = _name(members, source, Policy, row_id)
     with decoding("Policy"):
         rules = limited_text(members, "Rules", limits.POLICY_RULES)
         policy = Policy(row_id, name, description_of(members), rules, _datacenters(members))
@@ -186,16 +187,16 @@ def read_template(members: JsonFields, name: str) -> Template:
     return template
 
 
-def read_role(members: JsonFields, engine: RowSource, row_id: str) -> Role:
+def read_role(members: JsonFields, source: IndexedRows, row_id: str) -> Role:
     """Build a role from a body.
 
     Raises:
         ApiError: The body is not a valid role.
     """
-    name = _name(members, engine, Role, row_id)
+    name = _name(members, source, Role, row_id)
     with decoding("Role"):
-        role = Role(row_id, name, description_of(members), _grants(members, engine))
-        sizes.check_token(engine, Token("", "", roles=(row_id,)), role)
+        role = Role(row_id, name, description_of(members), _grants(members, source))
+        sizes.check_token(source, Token("", "", roles=(row_id,)), role)
     return role
 
 
@@ -207,21 +208,20 @@ def check_name(what: str, name: str) -> None:
         raise ApiError(500, f"Invalid {what}: invalid Name. {ALLOWED_CHARACTERS}")
 
 
-def _name(members: JsonFields, engine: RowSource, kind: type[D], row_id: str) -> str:
+def _name(members: JsonFields, source: IndexedRows, kind: type[D], row_id: str) -> str:
     """Return the name of a policy or role after checking that it is valid and unique."""
     kind_name = kind.__name__
     with decoding(kind_name):
         name = members.text("Name")
     check_name(kind_name, name)
-    other = find_named(engine, kind, name)
-    if other is not None and other.row_id != row_id:
+    if id_of_name(source, kind, name) not in ("", row_id):
         raise ApiError(
             500, f"Invalid {kind_name}: A {kind_name} with Name {quote(name)} already exists"
         )
     return name
 
 
-def read_token(members: JsonFields, engine: RowSource, former: Token) -> Token:
+def read_token(members: JsonFields, source: IndexedRows, former: Token) -> Token:
     """Return ``former`` with the description and the permissions from a body.
 
     Raises:
@@ -231,19 +231,19 @@ def read_token(members: JsonFields, engine: RowSource, former: Token) -> Token:
         if members.text("AuthMethod") not in ("", former.auth_method):
             raise ApiError(500, "AuthMethod field is disallowed outside of Login")
         token = former._replace(
-            roles=_links(members, "Roles", engine, Role),
+            roles=_links(members, "Roles", source, Role),
             description=description_of(members),
-            grants=_grants(members, engine),
+            grants=_grants(members, source),
             local=members.boolean("Local"),
         )
-        sizes.check_token(engine, token)
+        sizes.check_token(source, token)
     return token
 
 
-def read_token_update(members: JsonFields, engine: RowSource, former: Token) -> Token:
+def read_token_update(members: JsonFields, source: IndexedRows, former: Token) -> Token:
     """Like ``read_token``, but reject a change of the fields that are fixed at creation."""
     check_expiry_unchanged(members, former)
-    token = read_token(members, engine, former)
+    token = read_token(members, source, former)
     if token.local != former.local:
         raise ApiError(500, f"cannot toggle local mode of {former.row_id}")
     return token
@@ -291,7 +291,7 @@ def check_expiry_unchanged(members: JsonFields, token: Token) -> None:
         raise ApiError(500, f"Cannot change expiration time of {token.row_id}")
 
 
-def read_clone_description(members: JsonFields, engine: RowSource, original: Token) -> str:
+def read_clone_description(members: JsonFields, source: IndexedRows, original: Token) -> str:
     """Return the description for a clone. The body may repeat the other fields of the original.
 
     Raises:
@@ -299,8 +299,8 @@ def read_clone_description(members: JsonFields, engine: RowSource, original: Tok
     """
     changed = ["ExpirationTTL"] if _expiration(members)[0] else []
     if names := [name for name in (*_GRANTS.split(), "Roles", "Local") if members.get(name)]:
-        requested = token_json(engine, read_token(members, engine, original))
-        actual = token_json(engine, original)
+        requested = token_json(source, read_token(members, source, original))
+        actual = token_json(source, original)
         changed += [name for name in names if requested.get(name) != actual.get(name)]
     with decoding("Token"):
         secret = members.text("SecretID")
@@ -342,8 +342,8 @@ def _datacenters(members: JsonFields) -> tuple[str, ...]:
     return names
 
 
-def _grants(members: JsonFields, engine: RowSource) -> Grants:
-    policies = _links(members, "Policies", engine, Policy)
+def _grants(members: JsonFields, source: IndexedRows) -> Grants:
+    policies = _links(members, "Policies", source, Policy)
     services = _objects(members, "ServiceIdentities", "ServiceIdentity")
     nodes = _objects(members, "NodeIdentities", "NodeIdentity")
     templates = _objects(members, "TemplatedPolicies", "TemplatedPolicy")
@@ -353,7 +353,7 @@ def _grants(members: JsonFields, engine: RowSource) -> Grants:
         policies,
         tuple(map(_service_identity, services)),
         tuple(map(_node_identity, nodes)),
-        tuple(dict.fromkeys([_templated_policy(item, engine) for item in templates])),
+        tuple(dict.fromkeys([_templated_policy(item, source) for item in templates])),
     )
 
 
@@ -379,16 +379,16 @@ def _node_identity(item: JsonFields) -> tuple[str, str]:
     return name, datacenter
 
 
-def _templated_policy(item: JsonFields, engine: RowSource) -> tuple[str, ...]:
+def _templated_policy(item: JsonFields, source: IndexedRows) -> tuple[str, ...]:
     template = item.text("TemplateName")
-    require_template(engine, template)
+    require_template(source, template)
     name = checked_variable(template, variable_of(item, "TemplateVariables"))
     return template, name, *_datacenters(item)
 
 
-def require_template(engine: RowSource, name: str, context: str = "") -> None:
+def require_template(source: IndexedRows, name: str, context: str = "") -> None:
     """Raise ``ApiError`` unless a template exists. The message begins with ``context``."""
-    if not (name in TEMPLATES or (_is_name(name) and find_template(engine, name))):
+    if not (name in TEMPLATES or (_is_name(name) and find_template(source, name))):
         raise ApiError(500, context + no_such_template(name))
 
 
@@ -406,20 +406,20 @@ def checked_variable(template: str, name: str) -> str:
         raise ApiError(500, str(error)) from error
 
 
-def _links(members: JsonFields, field: str, engine: RowSource, kind: type[D]) -> tuple[str, ...]:
+def _links(members: JsonFields, field: str, source: IndexedRows, kind: type[D]) -> tuple[str, ...]:
     """Return the IDs of the policies or roles that a list names by ID or by name."""
-    word, names = KINDS[kind], NameIndex(engine, kind)
-    built_in = [each.row_id for each in built_in_policies(engine) if KINDS[type(each)] == word]
+    word = KINDS[kind]
+    built_in = [each.row_id for each in built_in_policies(source) if KINDS[type(each)] == word]
     ids: dict[str, None] = {}
     for link in _objects(members, field, kind.__name__):
         linked = limited_text(link, "ID", limits.ACL_NAME)
         if not linked:
             name = limited_text(link, "Name", limits.ACL_NAME)
-            linked = names.find(name)
+            linked = id_of_name(source, kind, name)
             if not linked:
                 raise ApiError(500, f"No such ACL {word} with name {quote(name)}")
         is_known = linked in ids or linked in built_in
-        if not is_known and read_acl_row(engine.get, word, linked) is None:
+        if not is_known and read_acl_row(source.get, word, linked) is None:
             raise ApiError(500, f"No such ACL {word} with ID {quote(linked)}")
         ids[linked] = None
     return tuple(ids)

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from kvnode import limits
 from kvnode.acl.errors import acl_not_found
-from kvnode.acl.lookup import binding_rule_rows, find, find_all
+from kvnode.acl.lookup import binding_rule_ids, find, find_all
 from kvnode.acl.models import (
     BIND_TYPES,
     TEMPLATED,
@@ -56,7 +56,7 @@ from kvnode.http.routes.access.token_issuer import TokenIssuer, VerifiedClient, 
 from kvnode.net.api_error import ApiError
 from kvnode.net.documents.acl import AuthMethodJson
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.engine import Engine, RowSource
+from kvnode.store.acl_indexes import IndexedRows
 
 _OF_METHOD: Final = Parameter("authmethod", "Only rules of this auth method.")
 _TOKEN_TTL_MIN_NS: Final = 10**9
@@ -115,7 +115,7 @@ class LoginRoutes:
         if not request.secret:
             raise acl_not_found()
 
-        def plan(_: Engine) -> AclChange:
+        def plan(_: IndexedRows) -> AclChange:
             token = self._access.token(request.secret)
             if not token.auth_method:
                 raise PermissionDenied(lacks="a token from a login", reason=Reason.NOT_FROM_LOGIN)
@@ -137,7 +137,7 @@ class LoginRoutes:
         """Read an auth method. Its credentials are shown only to a token that may write ACLs."""
         name = acl_requests.require_name(request, "auth method name")
 
-        def to_json(_: Engine, method: AuthMethod) -> AuthMethodJson:
+        def to_json(_: IndexedRows, method: AuthMethod) -> AuthMethodJson:
             document = method_json(method)
             needs = ACL_WRITE(request, self._replica.store)
             if not all(self._access.allows(request.secret, permission) for permission in needs):
@@ -145,16 +145,16 @@ class LoginRoutes:
             return document
 
         return self._rows.read(
-            request, lambda engine: find(engine, AuthMethod, name), to_json, ApiError(404, "")
+            request, lambda source: find(source, AuthMethod, name), to_json, ApiError(404, "")
         )
 
     def write_method(self, request: Request) -> Read:
         """Create or update an auth method."""
         fields = acl_requests.decode_body(request.body, "AuthMethod")
 
-        def plan(engine: Engine) -> AclChange:
-            method = read_method(fields, engine, request.name)
-            existing = find(engine, AuthMethod, method.row_id)
+        def plan(source: IndexedRows) -> AclChange:
+            method = read_method(fields, source, request.name)
+            existing = find(source, AuthMethod, method.row_id)
             return plan_put(existing, method, method_json)
 
         return self._rows.change(plan)
@@ -183,7 +183,7 @@ class LoginRoutes:
         row_id = acl_requests.require_id(request, "binding rule")
         return self._rows.read(
             request,
-            lambda engine: find(engine, BindingRule, row_id),
+            lambda source: find(source, BindingRule, row_id),
             lambda _, rule: binding_rule_json(rule),
             ApiError(404, ""),
         )
@@ -193,14 +193,14 @@ class LoginRoutes:
         fields = acl_requests.decode_body(request.body, "BindingRule")
         row_id, is_new = acl_requests.row_id(fields, request, "BindingRule", "binding rule")
 
-        def plan(engine: Engine) -> AclChange:
-            existing = find(engine, BindingRule, row_id)
+        def plan(source: IndexedRows) -> AclChange:
+            existing = find(source, BindingRule, row_id)
             if existing is None and not is_new:
                 raise ApiError(500, f"cannot find binding rule {row_id}")
-            rule = read_rule(fields, engine, row_id)
+            rule = read_rule(fields, source, row_id)
             if existing is None or existing.method != rule.method:
                 with acl_requests.decoding("BindingRule"):
-                    limits.BINDING_RULES.check(len(binding_rule_rows(engine, rule.method)) + 1)
+                    limits.BINDING_RULES.check(len(binding_rule_ids(source, rule.method)) + 1)
             return plan_put(existing, rule, binding_rule_json)
 
         return self._rows.change(plan)
@@ -211,10 +211,10 @@ class LoginRoutes:
         return self._rows.remove(BindingRule, row_id, request)
 
 
-def read_method(fields: JsonFields, engine: RowSource, name_in_path: str) -> AuthMethod:
+def read_method(fields: JsonFields, source: IndexedRows, name_in_path: str) -> AuthMethod:
     """Build an auth method from a body. Raise ``ApiError`` if it is invalid."""
     given, config = _method_without_config(fields, name_in_path), fields.get("Config") or {}
-    existing = find(engine, AuthMethod, given.row_id)
+    existing = find(source, AuthMethod, given.row_id)
     kind = given.type or (existing.type if existing else "")
     if kind not in METHOD_TYPES:
         types = " ".join(METHOD_TYPES)
@@ -270,7 +270,7 @@ def _method_without_config(members: JsonFields, name_in_path: str) -> AuthMethod
     return method
 
 
-def read_rule(fields: JsonFields, engine: RowSource, row_id: str) -> BindingRule:
+def read_rule(fields: JsonFields, source: IndexedRows, row_id: str) -> BindingRule:
     """Build a binding rule from a body. Raise ``ApiError`` if it is invalid, or ``LevelTooLow``."""
     with acl_requests.decoding("BindingRule"):
         given = BindingRule(
@@ -283,7 +283,7 @@ def read_rule(fields: JsonFields, engine: RowSource, row_id: str) -> BindingRule
             acl_requests.variable_of(fields, "BindVars"),
             bind_pattern=acl_requests.limited_text(fields, "BindPattern", limits.BIND_PATTERN),
         )
-    existing = find(engine, BindingRule, row_id)
+    existing = find(source, BindingRule, row_id)
     rule = given._replace(method=given.method or (existing.method if existing else ""))
     if (
         existing is not None
@@ -291,7 +291,7 @@ def read_rule(fields: JsonFields, engine: RowSource, row_id: str) -> BindingRule
         and _needs_pattern(rule, existing)
     ):
         rule = rule._replace(bind_pattern=existing.bind_pattern)  # Consul's clients do not know it
-    _check_rule(engine, rule)
+    _check_rule(source, rule)
     return rule
 
 
@@ -302,11 +302,11 @@ def _needs_pattern(update: BindingRule, existing: BindingRule) -> bool:
     return (update.bind_type, update.bind_name) == (existing.bind_type, existing.bind_name)
 
 
-def _check_rule(engine: RowSource, rule: BindingRule) -> None:
+def _check_rule(source: IndexedRows, rule: BindingRule) -> None:
     """Reject a binding rule that could never work."""
     if not rule.method:
         raise ApiError(500, "Invalid Binding Rule: no AuthMethod is set")
-    method = find(engine, AuthMethod, rule.method)
+    method = find(source, AuthMethod, rule.method)
     if method is None:
         raise ApiError(500, f"cannot find auth method with name {quote(rule.method)}")
     try:
@@ -326,7 +326,7 @@ def _check_rule(engine: RowSource, rule: BindingRule) -> None:
         raise ApiError(500, f"Invalid Binding Rule: BindVars needs the BindType {TEMPLATED}")
     if rule.bind_type == TEMPLATED:
         acl_requests.require_template(
-            engine, rule.bind_name, "Invalid Binding Rule: invalid BindName: "
+            source, rule.bind_name, "Invalid Binding Rule: invalid BindName: "
         )
     try:
         bindings.check_rule(rule, config_of(method))

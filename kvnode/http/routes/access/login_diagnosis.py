@@ -122,11 +122,11 @@ class LoginDiagnosisRoutes:
 
     def _verdict(self, login: EvaluatedLogin) -> LoginVerdictJson | None:
         """Return the result of the whole login, or None if its method or rules have just changed."""
-        engine = self._replica.store.engine
-        missing = [each.name for each in bindings.missing_links(engine, login.bindings)]
+        rows = self._replica.store.acl_rows
+        missing = [each.name for each in bindings.missing_links(rows, login.bindings)]
         verdict: LoginVerdictJson = {"Missing": missing, "WritablePrefixes": [], "Error": ""}
         try:
-            token = self._issuer.grant(Token("", ""), login, engine)
+            token = self._issuer.grant(Token("", ""), login, rows)
             if token is None:
                 return None
             return verdict | {"WritablePrefixes": self._issuer.writable_prefixes(token)}

@@ -32,8 +32,8 @@ from kvnode.net.api_error import ApiError
 from kvnode.net.documents.acl import PolicyJson, TemplateJson
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.scheduling.steps import Steps
+from kvnode.store.acl_indexes import IndexedRows
 from kvnode.store.commands.acl import read_acl_rows
-from kvnode.store.engine import Engine
 
 
 class TemplateRoutes:
@@ -61,7 +61,7 @@ class TemplateRoutes:
         """List the templated policies."""
         return self._rows.read(
             request,
-            lambda engine: [*TEMPLATES.values(), *find_all(engine, Template)],
+            lambda source: [*TEMPLATES.values(), *find_all(source, Template)],
             lambda _, found: {template.row_id: template_json(template) for template in found},
         )
 
@@ -87,7 +87,7 @@ class TemplateRoutes:
         name = request.name
         return self._rows.read(
             request,
-            lambda engine: find_template(engine, name),
+            lambda source: find_template(source, name),
             lambda _, template: to_json(template),
             ApiError(400, f"Invalid templated policy Name: {quote(name)}"),
         )
@@ -97,13 +97,13 @@ class TemplateRoutes:
         fields = acl_requests.decode_body(request.body, "Template")
         template = acl_requests.read_template(fields, _own_name(request))
 
-        def plan(engine: Engine) -> Steps[AclChange]:
-            existing = find(engine, Template, template.row_id)
+        def plan(source: IndexedRows) -> Steps[AclChange]:
+            existing = find(source, Template, template.row_id)
             if existing is None:
                 with acl_requests.decoding("Template"):
-                    limits.TEMPLATES.check(len(list(read_acl_rows(engine, KINDS[Template]))) + 1)
+                    limits.TEMPLATES.check(len(list(read_acl_rows(source, KINDS[Template]))) + 1)
             change = with_warning(plan_put(existing, template, template_json), template)
-            return within_limits(engine, existing, template, change)
+            return within_limits(source, existing, template, change)
 
         return self._rows.change_in_slices(request, plan)
 

@@ -40,8 +40,8 @@ from kvnode.net.api_error import ApiError
 from kvnode.net.documents.acl import TokenJson
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import catch_up
+from kvnode.store.acl_indexes import IndexedRows
 from kvnode.store.commands.acl import AclRow
-from kvnode.store.engine import Engine
 
 
 class VerifiedClient(NamedTuple):
@@ -108,17 +108,17 @@ class TokenIssuer:
 
     async def evaluate(self, method: AuthMethod, identity: Identity) -> EvaluatedLogin:
         """Apply the current binding rules of a method to an identity."""
-        rules = binding_rule_rows(self._replica.store.engine, method.row_id)
+        rules = binding_rule_rows(self._replica.store.acl_rows, method.row_id)
         return await self.authenticator.compute(partial(_evaluate, method, rules, identity))
 
     def writable_prefixes(self, token: Token) -> list[str]:
         """Return the key prefixes that a token may write. Raises ``PermissionDenied`` if it is unusable."""
-        rules = rules_of(self._replica.store.engine, token, self._datacenter)
+        rules = rules_of(self._replica.store.acl_rows, token, self._datacenter)
         prefixes = Authorizer(rules, default_allow=not self._access.denies).writable_prefixes()
         return [prefix.decode("utf-8", "replace") for prefix in prefixes]
 
     def _token_json(self, token: Token, secret: str) -> TokenJson:
-        document = token_json(self._replica.store.engine, token, secret)
+        document = token_json(self._replica.store.acl_rows, token, secret)
         if token.person:
             with suppress(PermissionDenied):  # each request with the token reports the reason
                 document["WritablePrefixes"] = self.writable_prefixes(token)
@@ -127,7 +127,7 @@ class TokenIssuer:
     async def find_method(self, name: str) -> AuthMethod:
         """Return the current version of an auth method. Raises ``PermissionDenied`` if it does not exist."""
         await catch_up(self._replica)
-        method = find(self._replica.store.engine, AuthMethod, name)
+        method = find(self._replica.store.acl_rows, AuthMethod, name)
         if method is None:
             raise acl_not_found(lacks="an auth method of this name")
         return method
@@ -149,7 +149,7 @@ class TokenIssuer:
             self._audit.login_failed(request.caller, name, LoginError(message), attempt.person)
             raise failure from error
 
-    def grant(self, token: Token, login: EvaluatedLogin, engine: Engine) -> Token | None:
+    def grant(self, token: Token, login: EvaluatedLogin, source: IndexedRows) -> Token | None:
         """Give a token the permissions and lifetime of a login. Return None if the method or its rules
         changed.
 
@@ -159,12 +159,12 @@ class TokenIssuer:
             LimitError: The granted permissions exceed a size limit.
         """
         method, name = login.method, login.method.row_id
-        rules = binding_rule_rows(engine, name)
-        if find(engine, AuthMethod, name) != method or rules != login.rules:
+        rules = binding_rule_rows(source, name)
+        if find(source, AuthMethod, name) != method or rules != login.rules:
             return None
         if login.error:
             raise LoginError(login.error)
-        grants, roles = bindings.resolve(engine, login.bindings, self._datacenter)
+        grants, roles = bindings.resolve(source, login.bindings, self._datacenter)
         if grants == Grants() and not roles:
             raise explanation.denial(login.identity, login.outcomes)
         if method.token_ttl_ns:
@@ -173,7 +173,7 @@ class TokenIssuer:
             token = token._replace(expires=expires)
         local = method.locality != "global"
         token = token._replace(grants=grants, roles=roles, local=local, auth_method=name)
-        sizes.check_token(engine, token)
+        sizes.check_token(source, token)
         return token
 
 

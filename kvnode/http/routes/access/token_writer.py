@@ -19,8 +19,8 @@ from kvnode.http.routes.access.acl_crud import expired_token_rows, with_indexes
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import catch_up, wait_for
 from kvnode.scheduling.tasks import spawn
+from kvnode.store.acl_indexes import IndexedRows
 from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_index
-from kvnode.store.engine import Engine
 from kvnode.store.results import Refused, Result
 
 _BATCH_TOKENS_MAX: Final = 50
@@ -31,7 +31,7 @@ _BATCH_BYTES: Final = 128 * 1024
 _BATCH_CPU_S: Final = 0.005
 """A batch is closed once it has reached ``_BATCH_BYTES``, or has used this much CPU time."""
 
-Build = Callable[[Engine], Token | None]
+Build = Callable[[IndexedRows], Token | None]
 """Builds a token from the current ACLs, or returns None to withdraw it. It may be called several times."""
 
 
@@ -100,7 +100,7 @@ class TokenWriter:
         if waiting.result.done():  # the client has disconnected
             return None
         try:
-            token = waiting.build(self._replica.store.engine)
+            token = waiting.build(self._replica.store.acl_rows)
         except Exception as error:  # noqa: BLE001  # it becomes the response of this login
             waiting.result.set_exception(error)
             return None
@@ -110,10 +110,10 @@ class TokenWriter:
 
     async def _propose(self, batch: list[tuple[_Waiting, Token]], rows: list[AclPut]) -> int | None:
         """Return the index of the write, or None if the ACLs had changed and the batch must be rebuilt."""
-        engine = self._replica.store.engine
-        removals = expired_token_rows(engine, self._replica.wall_clock, batch[0][1].row_id)
-        command = AclWrite(read_acl_index(engine.get), tuple(rows), tuple(removals))
-        command = with_changes(command, engine, None)
+        source = self._replica.store.acl_rows
+        removals = expired_token_rows(source, self._replica.wall_clock, batch[0][1].row_id)
+        command = AclWrite(read_acl_index(source.get), tuple(rows), tuple(removals))
+        command = with_changes(command, source, None)
         result: Result = await wait_for(partial(self._replica.write, command))
         if isinstance(result.value, Refused):
             await catch_up(self._replica)

@@ -41,8 +41,9 @@ from kvnode.http.routes.access.acl_requests import is_id
 from kvnode.http.unimplemented_options import reject
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
+from kvnode.store.acl_indexes import IndexedRows
 from kvnode.store.catalog_reads import Instance
-from kvnode.store.engine import Engine, ReadableEngine
+from kvnode.store.engine import RowSource
 from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
 
@@ -107,7 +108,7 @@ class QueryRoutes:
         return self._write(read_query(request.body)._replace(query_id=request.name), is_new=False)
 
     def _write(self, query: PreparedQuery, *, is_new: bool) -> Read:
-        def plan(engine: Engine) -> AclChange:
+        def plan(engine: IndexedRows) -> AclChange:
             query_id = query.query_id
             removed = find_expired(engine, query_id) if is_new else [_existing(engine, query_id)]
             check_query(query)
@@ -125,7 +126,7 @@ class QueryRoutes:
     def delete(self, request: Request) -> Read:
         """Delete a prepared query."""
 
-        def plan(engine: Engine) -> AclChange:
+        def plan(engine: IndexedRows) -> AclChange:
             removed = [_existing(engine, request.name)]
             return AclChange((), rows_to_remove(engine.get, removed), lambda _: _DONE)
 
@@ -155,13 +156,13 @@ class QueryRoutes:
         if verb == "execute":
             return self._execute(request, text)
 
-        def find(engine: Engine) -> PreparedQuery | None:
+        def find(engine: IndexedRows) -> PreparedQuery | None:
             query = _find(engine, text, verb)
             if not verb and not is_id(text):
                 raise ApiError(500, _NO_ID)
             return query
 
-        def to_json(_: Engine, query: PreparedQuery) -> Any:
+        def to_json(_: IndexedRows, query: PreparedQuery) -> Any:
             return {"Query": query.shown()} if verb else [query.shown()]
 
         return self._rows.read(request, find, to_json, ApiError(404, _NOT_FOUND))
@@ -225,14 +226,14 @@ def _split_path(request: Request) -> tuple[str, str]:
     return (name, verb) if slash and verb in ("execute", "explain") else (request.name, "")
 
 
-def _find(engine: ReadableEngine, text: str, verb: str) -> PreparedQuery | None:
+def _find(engine: RowSource, text: str, verb: str) -> PreparedQuery | None:
     try:
         return resolve(engine.get, text) if verb else find_query(engine.get, text)
     except BadRequest as error:
         raise ApiError(500, str(error)) from error
 
 
-def _existing(engine: Engine, query_id: str) -> PreparedQuery:
+def _existing(engine: IndexedRows, query_id: str) -> PreparedQuery:
     if not is_id(query_id):
         raise ApiError(500, f"Prepared Query lookup failed: {_NO_ID}")
     found = find_query(engine.get, query_id)
@@ -241,7 +242,7 @@ def _existing(engine: Engine, query_id: str) -> PreparedQuery:
     return found
 
 
-def _check_conflicts(engine: Engine, query: PreparedQuery) -> None:
+def _check_conflicts(engine: IndexedRows, query: PreparedQuery) -> None:
     """Reject a query whose name collides with another query, or whose session does not exist."""
     other = find_named(engine.get, query.name) if query.has_name else None
     if other is not None and other.query_id != query.query_id:
