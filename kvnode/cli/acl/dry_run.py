@@ -1,4 +1,4 @@
-"""Predicts the writes of ``kvnode acl apply``, for ``--dry-run``.
+"""Predicts the writes of ``kvnode acl apply``, for ``--dry-run`` and to skip those that change nothing.
 
 It runs the server's own validation on a copy of the ACL objects in memory, so a role can link a policy that
 the file has yet to create. A parameter on the write routes would be unsafe, because Consul would
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import uuid
+from bisect import bisect_left, insort
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Final
@@ -22,6 +23,7 @@ from kvnode.client.acl import AclKind
 from kvnode.gocompat.go_json import JsonFields
 from kvnode.http.routes.access import acl_requests, login
 from kvnode.net.api_error import ApiError
+from kvnode.store.acl_indexes import IndexedRows
 from kvnode.store.commands.acl import encode_acl_row
 from kvnode.store.engine import Rows
 
@@ -42,10 +44,23 @@ _WRITABLE_FIELDS: Final = (
 class DryRun:
     """The rows of the ACL objects that other objects can refer to. It is a ``RowSource``."""
 
-    def __init__(self, listed: Mapping[AclKind, Iterable[Item]], methods: Iterable[Item]) -> None:
-        """Start with the cluster's lists, and its auth methods with their configuration."""
+    def __init__(
+        self,
+        listed: Mapping[AclKind, Iterable[Item]],
+        methods: Iterable[Item],
+        *,
+        trusts_hidden: bool,
+    ) -> None:
+        """Start with the cluster's lists, and its auth methods with their configuration.
+
+        With ``trusts_hidden``, the credentials that the caller may not read count as unchanged.
+        """
         self._rows: dict[bytes, bytes] = {}
+        self._keys: list[bytes] = []
+        """The keys of ``_rows``, in order."""
         self.get: Final = self._rows.get
+        self._indexed = IndexedRows(self)
+        self._trusts_hidden = trusts_hidden
         for item in listed["policy"]:
             self._store(Policy(item["ID"], item["Name"]))
         for item in listed["templated-policy"]:
@@ -59,7 +74,8 @@ class DryRun:
 
     def scan(self, start: bytes, stop: bytes) -> Rows:
         """Yield the rows with ``start <= key < stop``."""
-        yield from sorted([row for row in self._rows.items() if start <= row[0] < stop])
+        for at in range(bisect_left(self._keys, start), bisect_left(self._keys, stop)):
+            yield self._keys[at], self._rows[self._keys[at]]
 
     def write(self, kind: AclKind, fields: Item, existing: Item | None) -> tuple[str, ...]:
         """Apply a write to the copy, and return the fields of ``existing`` that it changes.
@@ -75,8 +91,11 @@ class DryRun:
             raise ValueError(str(error)) from error
         if existing is None:
             return ()
-        # A token that may only read ACLs cannot see whether a credential changes.
-        if kind == "auth-method" and without_credentials(written["Config"]) == existing["Config"]:
+        if (
+            self._trusts_hidden
+            and kind == "auth-method"
+            and without_credentials(written["Config"]) == existing["Config"]
+        ):
             written["Config"] = existing["Config"]
         return tuple(
             [
@@ -91,11 +110,13 @@ class DryRun:
     ) -> Mapping[str, object]:
         """Return the object as the server would show it after the write."""
         row_id = id_of(kind, existing) if existing else str(uuid.uuid4())
+        if existing and body.text("AccessorID" if kind == "token" else "ID") not in ("", row_id):
+            raise ValueError(f"it already has the ID {row_id}; remove that field")
         if existing is None and body.text("ID"):
             raise ValueError("a new object cannot have an ID; remove that field")
         match kind:
             case "policy":
-                policy = acl_requests.read_policy(body, self, row_id)
+                policy = acl_requests.read_policy(body, self._indexed, row_id)
                 self._store(policy)
                 return serializers.policy_json(policy)
             case "templated-policy":
@@ -104,24 +125,24 @@ class DryRun:
                 self._store(template)
                 return serializers.template_json(template)
             case "role":
-                role = acl_requests.read_role(body, self, row_id)
+                role = acl_requests.read_role(body, self._indexed, row_id)
                 self._store(role)
                 return serializers.role_json(self, role)
             case "token":
                 return serializers.token_json(self, self._token(body, row_id, existing))
             case "auth-method":
-                method = login.read_method(body, self, row_id if existing else "")
+                method = login.read_method(body, self._indexed, row_id if existing else "")
                 self._store(method)
                 return serializers.method_json(method)
             case "binding-rule":
-                return serializers.binding_rule_json(login.read_rule(body, self, row_id))
+                return serializers.binding_rule_json(login.read_rule(body, self._indexed, row_id))
 
     def _token(self, body: JsonFields, accessor: str, existing: Item | None) -> Token:
         if existing is None:
             for name in ("AccessorID", "SecretID"):
                 acl_requests.chosen_id(body, name)
             acl_requests.read_expiry(body, datetime.now(UTC))
-            return acl_requests.read_token(body, self, Token(accessor, ""))
+            return acl_requests.read_token(body, self._indexed, Token(accessor, ""))
         former = Token(
             accessor,
             "",
@@ -129,8 +150,12 @@ class DryRun:
             expires=existing.get("ExpirationTime") or "",
             auth_method=existing.get("AuthMethod") or "",
         )
-        return acl_requests.read_token_update(body, self, former)
+        return acl_requests.read_token_update(body, self._indexed, former)
 
     def _store(self, value: Document) -> None:
-        raw, record = encode_acl_row(put(value), 1, 1)
+        row = put(value)
+        raw, record = encode_acl_row(row, 1, 1)
+        if raw not in self._rows:
+            insort(self._keys, raw)
         self._rows[raw] = record
+        self._indexed.note([(row.kind, row.row_id)])

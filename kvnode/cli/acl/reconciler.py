@@ -11,11 +11,12 @@ import re
 import uuid
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from kvnode.acl.builtin import ANONYMOUS_ID
+from kvnode.acl.builtin import ANONYMOUS_ID, HIDDEN
 from kvnode.cli.acl.file import KINDS, AclFile
 from kvnode.cli.acl.login_advice import warn_about_binding, warn_about_provider
 from kvnode.cli.acl.objects import asking_before_lockout, id_of, replacing, warn_about_rules
@@ -29,10 +30,14 @@ from kvnode.client.acl import AclKind
 from kvnode.errors import BadRequest, PermissionDenied
 from kvnode.net.error_texts import unusable_token
 
+if TYPE_CHECKING:
+    from kvnode.cli.acl.dry_run import DryRun
+
 is_owner_name: Final = re.compile(r"[A-Za-z0-9._/:-]{1,128}").fullmatch
 _MARK: Final = re.compile(r" ?\[managed by ([^],]+)(?:, token (\w{8}))?]\Z")
 _NO_OWNER: Final = "acl apply"
 """Marks a token that is matched by its description, so that an unrelated token is never updated."""
+_LINKED_KINDS: Final[tuple[AclKind, ...]] = ("policy", "templated-policy", "role", "auth-method")
 _RESTRICTIONS: Final = ("BindPattern", "Selector")
 _TEXT_FIELDS: Final = {
     name.lower(): name
@@ -91,7 +96,6 @@ class Reconciler:
             if prune
             or document.get(name)
             or (kind == "binding-rule" and document.get("AuthMethods"))
-            or (dry_run and kind != "token")
         }
         index = self._index(listed)
         steps = [
@@ -116,12 +120,8 @@ class Reconciler:
                 warn_about_rules(kind, wanted)
         async for change in self._apply_quotas(file.quotas, dry_run=dry_run):
             yield change
-        if dry_run:
-            async for change in self._predict(steps, listed):
-                yield change
-        else:
-            for step in steps:
-                yield await self._write(step)
+        async for change in (self._predict if dry_run else self._write_changed)(steps, listed):
+            yield change
         for kind, item in obsolete:
             if not dry_run:
                 await self._asking(partial(self._kv.acl_delete, kind, id_of(kind, item)))
@@ -136,10 +136,13 @@ class Reconciler:
 
         A new pattern or selector makes a new rule, so restricting a rule can leave its former version.
         """
-        wanted = [item for kind, item, _ in steps if kind == "binding-rule"]
+        wanted: dict[tuple[str, ...], list[Item]] = {}
+        for kind, item, _ in steps:
+            if kind == "binding-rule":
+                wanted.setdefault(_binding(item), []).append(item)
         deleted = {item["ID"] for kind, item in obsolete if kind == "binding-rule"}
         for rule in rules:
-            alike = [each for each in wanted if _binding(each) == _binding(rule)]
+            alike = wanted.get(_binding(rule), [])
             if self._is_foreign(rule) and rule.get("Selector"):  # its owner may select other logins
                 alike = [
                     each for each in alike if each.get("Selector") in (None, "", rule["Selector"])
@@ -180,30 +183,71 @@ class Reconciler:
                 "quota", prefix or '""', action, fields=tuple(fields) if dry_run and former else ()
             )
 
+    async def _dry_run(
+        self, listed: Mapping[AclKind, tuple[Item, ...]], *, trusts_hidden: bool
+    ) -> DryRun:
+        from kvnode.cli.acl.dry_run import DryRun  # imports the server's validation, which is slow
+
+        linked = {
+            kind: listed[kind] if kind in listed else await self._kv.acl_list(kind)
+            for kind in _LINKED_KINDS
+        }
+        methods = [await self._in_full("auth-method", each) for each in linked["auth-method"]]
+        return DryRun(linked, methods, trusts_hidden=trusts_hidden)
+
+    async def _in_full(self, kind: AclKind, item: Item) -> Item:
+        """Return a listed object with the fields that lists omit."""
+        is_abridged = kind in ("policy", "auth-method")
+        return (is_abridged and await self._kv.acl_get(kind, id_of(kind, item))) or item
+
+    async def _changed_fields(self, dry_run: DryRun, step: _Step) -> tuple[str, ...]:
+        """Return the fields that a step would change. Raises ``ValueError`` if it would be rejected."""
+        kind, _, existing = step
+        existing = existing and await self._in_full(kind, existing)
+        return dry_run.write(kind, self._marked(step), existing)
+
     async def _predict(
         self, steps: list[_Step], listed: Mapping[AclKind, tuple[Item, ...]]
     ) -> AsyncIterator[ObjectChange]:
         """Yield the change that ``_write`` would make for each step."""
-        from kvnode.cli.acl.dry_run import DryRun  # imports the server's validation, which is slow
-
-        async def in_full(kind: AclKind, item: Item) -> Item:
-            is_abridged = kind in ("policy", "auth-method")
-            return (is_abridged and await self._kv.acl_get(kind, id_of(kind, item))) or item
-
-        dry_run = DryRun(
-            listed, [await in_full("auth-method", each) for each in listed["auth-method"]]
-        )
+        dry_run = await self._dry_run(listed, trusts_hidden=True)
         for step in steps:
             kind, wanted, existing = step
             word, name = kind.replace("-", " "), _name(kind, wanted)
             try:
-                fields = dry_run.write(
-                    kind, self._marked(step), existing and await in_full(kind, existing)
-                )
+                fields = await self._changed_fields(dry_run, step)
             except ValueError as error:
                 raise BadRequest(f"{word} {name} would be rejected: {error}") from error
             action = "created" if existing is None else "updated" if fields else "unchanged"
             yield ObjectChange(word, name, action, fields=fields)
+
+    async def _write_changed(
+        self, steps: list[_Step], listed: Mapping[AclKind, tuple[Item, ...]]
+    ) -> AsyncIterator[ObjectChange]:
+        """Write the objects, except those that certainly would not change.
+
+        The server judges an object that the prediction rejects, such as one that links a new policy.
+        """
+        has_existing = any(step.existing for step in steps)
+        dry_run = await self._dry_run(listed, trusts_hidden=False) if has_existing else None
+        tokens = listed.get("token", ())
+        # An update stores a secret of which the server has only the hash.
+        hashed_only = {each["AccessorID"] for each in tokens if each.get("SecretID") == HIDDEN}
+        seen: set[tuple[AclKind, str]] = set()  # the list is outdated for a repeated object
+        for step in steps:
+            kind, wanted, existing = step
+            is_same = False
+            if dry_run is not None and existing is not None:
+                object_id = id_of(kind, existing)
+                adds_secret = wanted.get("SecretID") and object_id in hashed_only
+                if not adds_secret and (kind, object_id) not in seen:
+                    with suppress(ValueError):
+                        is_same = not await self._changed_fields(dry_run, step)
+                seen.add((kind, object_id))
+            if is_same:
+                yield ObjectChange(kind.replace("-", " "), _name(kind, wanted), "unchanged")
+            else:
+                yield await self._write(step)
 
     def _index(self, listed: Mapping[AclKind, tuple[Item, ...]]) -> dict[tuple[str, ...], Item]:
         """Index the objects by each key that ``_find`` uses. The newest token with a description wins."""
@@ -213,6 +257,10 @@ class Reconciler:
                 index.update(((kind, *_key(kind, item)), item) for item in reversed(items))
         for token in sorted(listed.get("token", ()), key=lambda each: each["CreateIndex"]):
             index["accessor", token["AccessorID"]] = token
+            if not token.get(
+                "Person"
+            ):  # such a token has a generated secret, which is never listed
+                index["secret", token.get("SecretID") or HIDDEN] = token
             if _owner_of(token) in (self._owner or _NO_OWNER, _NO_OWNER):
                 index["description", _description(token)] = token
         return index
@@ -223,8 +271,11 @@ class Reconciler:
         """Return the existing object that ``item`` describes, or None."""
         if kind != "token":
             return index.get((kind, *_key(kind, item)))
-        if item.get("SecretID"):
-            async with replace(self._cluster, token=item["SecretID"]).client(patient=False) as kv:
+        if secret := item.get("SecretID"):
+            found = None if secret == HIDDEN else index.get(("secret", secret))
+            if found or ("secret", HIDDEN) not in index:
+                return found
+            async with replace(self._cluster, token=secret).client(patient=False) as kv:
                 try:
                     return await kv.acl_self()
                 except PermissionDenied as denied:

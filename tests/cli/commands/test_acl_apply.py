@@ -611,3 +611,38 @@ def test_keep_restored_spares_only_the_tokens_of_another_cluster(url: str, tmp_p
     apply("restored (cluster 00000000)", options="")
     assert apply("own") == []
     assert sorted(apply(options="--prune")) == ["own", "restored"]
+
+
+@pytest.mark.integration
+def test_only_changed_objects_are_written(empty_url: str, tmp_path: Path) -> None:
+    file, link = tmp_path / "access.json", [{"Name": "team"}]
+    access: dict[str, Any] = {
+        "Policies": [{"Name": "team", "Rules": 'key "a" { policy = "read" }'}],
+        "Roles": [{"Name": "team", "Policies": link}],
+        "Tokens": [
+            {"SecretID": str(uuid.uuid4()), "Policies": link},
+            {"Description": "generated", "Roles": link},
+        ],
+        "AuthMethods": [{"Name": "jwt", "Type": "jwt", "Config": CONFIG}],
+        "BindingRules": [{"AuthMethod": "jwt", "BindType": "role", "BindName": "team"}],
+    }
+
+    def apply() -> list[str]:
+        """Return the kinds of the objects that were written."""
+        file.write_text(json.dumps(access))
+        with SyncKvnodeClient(empty_url, token=MANAGEMENT) as client:
+            kinds: Any = ("policy", "role", "token", "auth-method", "binding-rule")
+            before = [client.acl_list(kind) for kind in kinds]
+            done = run(empty_url, MANAGEMENT, "acl", "apply", "--owner=me", str(file))
+            assert done.exit_code == 0, done.output
+            return [k for k, old in zip(kinds, before, strict=True) if client.acl_list(k) != old]
+
+    assert len(apply()) == 5
+    assert apply() == []
+    access["Policies"][0]["Rules"] = 'key "b" { policy = "read" }'
+    access["Tokens"][0]["Policies"] = []
+    assert apply() == ["policy", "token"]
+    access["Roles"].insert(0, {"Name": "team"})  # the last one counts
+    apply()
+    with SyncKvnodeClient(empty_url, token=MANAGEMENT) as client:
+        assert client.acl_list("role")[0]["Policies"]
