@@ -7,6 +7,7 @@
 - `rounds.py` measures throughput, with `wrk.py` and `watchers.py` for HTTP, and `grpc_client.py` for etcd.
 - `fixed_rate.py` runs the suites with a fixed load: `fleet.py` with `application.py`, and `latency.py`
   with `background.py`.
+- `operations.py` times commands on many objects, with `lone_nodes.py` and `plain_programs.py`.
 - `report.py` turns the saved results into tables and a plot, using `stats.py`, `fixed_rate_tables.py`
   and `plot.py`.
 

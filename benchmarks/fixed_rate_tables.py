@@ -25,6 +25,8 @@ class Table(NamedTuple):
     length: str
     """Describes the duration. It is formatted with the results of the run."""
     rows: list[Row]
+    caption: str = ""
+    """Replaces the usual description of the figures."""
 
 
 _FLEET_LENGTH = "one run of {fleet_seconds:g} s at rest and {fleet_seconds:g} s of deployment"
@@ -82,6 +84,29 @@ TABLES = {
             Row("overtakers", "Most later callers that were served first"),
             Row("cpu_ms_per_turn", "CPU per turn, ms"),
         ],
+    ),
+    "operations": Table(
+        "Operations on many objects",
+        "",
+        [
+            Row("start_ms", "`agent -dev` until its first write, by the clock"),
+            Row("command_ms", "`catalog services`"),
+            Row("plan_ms", "Plan and apply 5N keys, beside `consul kv import`"),
+            Row("delete_tree_ms", "Delete them, on the server"),
+            Row("registration_kib", "A registration after 5N quick ones, KiB written"),
+            Row("acl_apply_ms", "`acl apply` of N policies and tokens"),
+            Row("acl_dry_run_ms", "Its dry run, beside Consul's writes"),
+            Row("acl_unchanged_ms", "Its repetition, beside Consul's writes"),
+            Row("login_ms", "100 logins among N roles"),
+            Row("render_ms", "`render` with N lookups †"),
+            Row("live_config_ms", "One change in a live configuration of 5N keys, on the client †"),
+            Row("destroy_ms", "`session destroy --all` of N †"),
+            Row("health_ms", "`health` of 2N instances †"),
+            Row("changes_ms", "List all administrative changes †"),
+        ],
+        "Figures are the CPU milliseconds of a client and one server with ACLs, for kvnode / Consul or, with "
+        "†, for kvnode / a [short script](../../benchmarks/plain_programs.py) that does the same work. Above "
+        "1, the ratio in bold favors kvnode.",
     ),
 }
 """The tables by suite, in the order in which they run and appear."""

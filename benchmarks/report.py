@@ -28,6 +28,7 @@ NAMES = {"kvnode": "kvnode", "etcd": "etcd", "consul": "Consul"}
 TITLES = {
     "production": "While the data changes",
     "sustained": "The mix, sustained",
+    "acl-mix": "The mix with ACLs, as in the chart",
     "secure-mix": "The mix with TLS and ACLs",
     "interpreted": "The mix without compilation",
     "keys": "Puts and linearizable gets",
@@ -155,7 +156,9 @@ def _fixed_rate_sections(results: Mapping[str, Any]) -> dict[str, str]:
         systems = [name for name in NAMES if any(each.system == name for each in measurements)]
         order = " / ".join(NAMES[system] for system in systems)
         caption = f"Figures are for {order}: {table.length.format(**results)}."
-        if len(systems) > 1 and "consul" in systems:
+        if table.caption:
+            caption = table.caption
+        elif len(systems) > 1 and "consul" in systems:
             caption += f" {_RATIO}"
         other_cores = fmean(each.figures["other_cores"] for each in measurements)
         conditions = _conditions(results, systems, other_cores)

@@ -27,6 +27,7 @@ from benchmarks.fixed_rate_tables import TABLES
 from benchmarks.fleet import address_fleet, direct_fleet
 from benchmarks.latency import paces
 from benchmarks.loads import KEYS, LOADS, PRODUCTION_LOADS, SINGLE_LOADS
+from benchmarks.operations import run_operations
 from benchmarks.processes import HarnessError
 from benchmarks.rounds import measure_cell, progress, wait_until_idle
 from benchmarks.stats import Cell, Measurement, Sample
@@ -40,6 +41,7 @@ SUITES = {
         Cell("production", load, _CONNECTIONS.get(load, 32)) for load in PRODUCTION_LOADS
     ],
     "sustained": [Cell("sustained", "mix", 32)],
+    "acl-mix": [Cell("acl-mix", "mix", 32)],
     "secure-mix": [Cell("secure-mix", "mix", 32)],
     "interpreted": [Cell("interpreted", "mix", 32)],
     "keys": [Cell("keys", load, count) for load in ("put", "get") for count in (1, 32, 128)],
@@ -51,6 +53,7 @@ SUITES = {
 _CLUSTERS: list[tuple[dict[str, bool], list[str]]] = [
     ({}, ["sustained", "production"]),
     ({}, ["keys", "everyday"]),
+    ({"acls": True}, ["acl-mix"]),
     ({"secure": True}, ["secure-mix", "secure"]),
     ({"interpreted": True}, ["interpreted"]),
 ]
@@ -93,7 +96,8 @@ def parse_options(argv: Sequence[str]) -> argparse.Namespace:
         ("--fleet-sizes", "200,600", "numbers of applications in the suite fleet"),
         ("--fleet-address-sizes", "200,2000", "numbers of applications in the suite fleet-address"),
         ("--latency-rates", "50,300", "requests per second in the suite latency"),
-        ("--lock-clients", "1,2,10,50,500", "numbers of clients in the suite locks"),
+        ("--lock-clients", "1,2,24,500", "numbers of clients in the suite locks"),
+        ("--operation-sizes", "200,2000", "numbers of objects in the suite operations"),
     ):
         add(flag, type=_counts, default=default, help=f"{meaning}; default {default}")
     for flag, meaning in (
@@ -139,6 +143,9 @@ def benchmark(
         yield from _latency_suite(options, with_consul_api)
     if "locks" in options.suites:
         yield from _lock_suite(options, [name for name in systems if name in contention.CLIENTS])
+    if "operations" in options.suites and len(with_consul_api) == 2:
+        for size in options.operation_sizes:
+            yield from run_operations(options.data_dir, size)
     yield from _throughput_suites(options, systems)
 
 

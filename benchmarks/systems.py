@@ -89,6 +89,7 @@ class Cluster(ABC):
         directory: Path,
         *,
         secure: bool = False,
+        acls: bool = False,
         by_lease: bool = False,
         interpreted: bool = False,
     ) -> None:
@@ -97,6 +98,7 @@ class Cluster(ABC):
         Args:
             directory: The parent of the cluster's own directory.
             secure: Use HTTPS, mutual TLS between the nodes, and ACLs. Not supported for etcd.
+            acls: Use ACLs, even without TLS, as the chart does by default.
             by_lease: Let kvnode serve default reads under a leader lease, as Consul does.
             interpreted: Run kvnode from the checkout, even if PYTHONPATH has a compiled build.
         """
@@ -105,7 +107,7 @@ class Cluster(ABC):
         self.interpreted = interpreted
         self.directory = directory / self.name
         self.certificate, self.private_key = self.directory / "cert.pem", self.directory / "key.pem"
-        self.management_token = str(uuid.uuid4()) if secure else ""
+        self.management_token = str(uuid.uuid4()) if secure or acls else ""
         self._tls: ssl.SSLContext | None = None
         self._token = ""
         self.session = ""
@@ -182,7 +184,7 @@ class Cluster(ABC):
     def request(self, node: int, method: str, path: str, document: object = None) -> Any:
         """Send a JSON request with full permissions, and return the parsed response."""
         body = None if document is None else json.dumps(document).encode()
-        headers = {"X-Consul-Token": self.management_token} if self.secure else {}
+        headers = {"X-Consul-Token": self.management_token} if self.management_token else {}
         request = urllib.request.Request(self.url(node) + path, body, headers, method=method)
         with urllib.request.urlopen(request, timeout=30, context=self._tls) as response:
             return json.load(response)
@@ -251,7 +253,7 @@ class Cluster(ABC):
     def seed(self, writes: int) -> None:
         """Create the keys, with ``writes`` writes in total, and the other data that the loads need."""
         leader = self.leader()
-        if self.secure:
+        if self.management_token:
             self.request(leader, "PUT", "/v1/acl/policy", {"Name": "app", "Rules": loads.ACL_RULES})
             token = self.request(leader, "PUT", "/v1/acl/token", {"Policies": [{"Name": "app"}]})
             self._token = token["SecretID"]
@@ -311,9 +313,12 @@ class Kvnode(Cluster):
 
     def _argv(self, node: int) -> Sequence[str]:
         joins = [f"--retry-join=127.0.0.1:{port}" for port in self.peer_ports[: self.nodes]]
-        security = [
+        tls = [
             *(f"--tls-cert-file={self.certificate}", f"--tls-key-file={self.private_key}"),
-            *(f"--tls-ca-file={self.certificate}", "--acl-enabled", "--acl-default-policy=deny"),
+            f"--tls-ca-file={self.certificate}",
+        ]
+        acls = [
+            *("--acl-enabled", "--acl-default-policy=deny"),
             f"--acl-initial-management={self.management_token}",
         ]
         return [
@@ -322,7 +327,8 @@ class Kvnode(Cluster):
             *("--bind=127.0.0.1", f"--http-port={self.http_ports[node]}"),
             *(f"--peer-port={self.peer_ports[node]}", f"--bootstrap-expect={self.nodes}"),
             *(["--read-mode=lease"] if self.by_lease else []),
-            *(security if self.secure else []),
+            *(tls if self.secure else []),
+            *(acls if self.management_token else []),
             *("--dns-port=-1", *joins),
         ]
 
@@ -409,7 +415,7 @@ class Consul(Cluster):
             "data_dir": str(self.data(node)),
             "bind_addr": "127.0.0.1",
             "client_addr": "127.0.0.1",
-            "bootstrap_expect": NODES,
+            "bootstrap_expect": self.nodes,
             "retry_join": [f"127.0.0.1:{port}" for port in self.gossip_ports],
             "disable_update_check": True,
             "limits": {"http_max_conns_per_client": _CONSUL_CONNECTIONS},
@@ -422,11 +428,12 @@ class Consul(Cluster):
                 "grpc": -1,
             },
         }
-        if self.secure:
+        if self.management_token:
             tokens = dict.fromkeys(("master", "agent"), self.management_token)
+            config["acl"] = {"enabled": True, "default_policy": "deny", "tokens": tokens}
+        if self.secure:
             config["ports"] |= {"http": -1, "https": self.http_ports[node]}
             config |= {
-                "acl": {"enabled": True, "default_policy": "deny", "tokens": tokens},
                 "cert_file": str(self.certificate),
                 "key_file": str(self.private_key),
                 "ca_file": str(self.certificate),

@@ -10,8 +10,10 @@ from benchmarks.fixed_rate import run_contention, run_fleet, run_latency
 from benchmarks.fixed_rate_tables import TABLES
 from benchmarks.latency import paces
 from benchmarks.loads import KEYS
+from benchmarks.operations import run_operations
 from benchmarks.stats import Measurement
 from benchmarks.systems import Kvnode, LoadBalancedKvnode, running
+from tests.support.consul import find_consul
 from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.integration
@@ -54,6 +56,15 @@ def test_clients_contend_for_one_lock(tmp_path):
     with running(partial(single_node, Kvnode), tmp_path) as cluster:
         (outcome,) = run_contention([cluster], [3], rounds=1, seconds=0.5)
     assert_complete(outcome)
+
+
+@pytest.mark.timeout(300)
+def test_every_operation_is_measured_beside_its_reference(tmp_path, monkeypatch):
+    monkeypatch.setenv("CONSUL_BIN", str(find_consul()))
+    monkeypatch.setattr("benchmarks.operations.ROUNDS", 1)
+    ours, *references = run_operations(tmp_path, 10)
+    assert_complete(ours)
+    assert_complete(*references)
 
 
 def test_overtakers_are_later_callers_that_were_served_first():

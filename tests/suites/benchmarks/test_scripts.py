@@ -92,6 +92,7 @@ FOLLOW_UPS = {
 TESTED_ELSEWHERE = {
     "benchmarks/download.sh": "scripts/fetch_clients.py",
     "benchmarks/lock_callers.py": "benchmarks/lock_rush.py",
+    "benchmarks/plain_programs.py": "benchmarks/lone_nodes.py",
     "benchmarks/soak.py": "tests/suites/benchmarks/test_soak.py",
     "examples/access.yaml": "tests/cli/commands/test_acl_apply.py",
     "examples/raftos_counter.py": "tests/test_examples.py",
