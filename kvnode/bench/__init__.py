@@ -10,7 +10,9 @@ itself. Each connection has one request in flight.
   of each key are therefore known at every get, and ``--verify`` finds a lost acknowledged write even if
   nodes were killed during the run.
 - ``experiment`` produces one JSON document. ``verdicts`` judges it, and ``comparison`` judges two. The text,
-  the HTML report and the exit code all derive from those verdicts.
+  the HTML report and the exit code all derive from those verdicts. ``answer`` sums them up.
+- ``resources`` and ``lateness`` measure the nodes and the generator, and ``limits`` names the bottleneck.
+- ``parallel`` divides the connections among processes.
 - Unsuccessful requests are counted separately: *refused* (the server reports that nothing happened),
   *unknown* (no response, or an inconclusive one) and *failed* (an invalid request).
 """

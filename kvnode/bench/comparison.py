@@ -12,7 +12,7 @@ from statistics import median
 from typing import Final
 
 from kvnode.bench.summary import RunSummary, format_figure
-from kvnode.bench.verdicts import Verdict
+from kvnode.bench.verdict import Verdict
 
 _SIGNIFICANCE: Final = 0.01
 """Lower than the usual 0.05, because a comparison tests several figures."""

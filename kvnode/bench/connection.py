@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from ipaddress import ip_address
 from typing import Final, NamedTuple, cast
 
 import httptools
@@ -91,6 +92,14 @@ class BenchConnection(asyncio.Protocol):
             self._transport.write(self._head(method, path, body) + (body or b""))
             self._timer = self._loop.call_later(self._plan.timeout_s, self._transport.abort)
         return self._response
+
+    @property
+    def is_local(self) -> bool:
+        """Whether the connection is open, and ends on this machine."""
+        if self._transport is None:
+            return False
+        own, peer = (self._transport.get_extra_info(name) for name in ("sockname", "peername"))
+        return bool(own and peer and (own[0] == peer[0] or ip_address(peer[0]).is_loopback))
 
     def close(self) -> None:
         """Close the connection without counting it as lost. ``is_open`` can open it again."""

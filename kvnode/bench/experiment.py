@@ -4,18 +4,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
 from typing import Any, Final
 
-from kvnode.bench.capacity import STEPS_MAX, CapacitySearch, RateStep
-from kvnode.bench.lateness import Lateness
+from kvnode.bench.answer import answer
+from kvnode.bench.capacity import REPEAT_MAX_S, STEPS_MAX, CapacitySearch, RateStep
+from kvnode.bench.lateness import Lateness, worst_of
 from kvnode.bench.load import BenchmarkRun
 from kvnode.bench.observer import detect_other_runs, observe
+from kvnode.bench.parallel import ParallelRun
 from kvnode.bench.plan import WRITES, BenchPlan
+from kvnode.bench.present_load import PresentLoad
+from kvnode.bench.resources import ResourceMeter
 from kvnode.bench.thresholds import Threshold
 from kvnode.bench.verdicts import verdicts
 from kvnode.errors import BadRequest, PeerUnreachable
+from kvnode.scheduling.tasks import cancel_all, spawn
 
 _STOP_GRACE_S: Final = 3.0
 """The wait for writes in flight, which could create their data again after the cleanup."""
@@ -37,19 +42,30 @@ class Experiment:
         warmup_s: float = 0.0,
         thresholds: Sequence[Threshold] = (),
         search: CapacitySearch | None = None,
+        processes: int = 1,
+        present_load: PresentLoad | None = None,
     ) -> None:
         """Prepare the experiment without connecting.
 
         Raises:
-            BadRequest: A threshold needs an operation that the mix lacks.
+            BadRequest: A threshold needs an operation that the mix lacks, or a process has no connection.
         """
-        self.load = BenchmarkRun(plan, warmup_s + plan.duration_s * (STEPS_MAX if search else 1))
+        lifetime_s = warmup_s + plan.duration_s
+        if search:
+            lifetime_s += (plan.duration_s + REPEAT_MAX_S) * STEPS_MAX
+        self.load = (
+            ParallelRun(plan, lifetime_s, processes)
+            if processes > 1
+            else BenchmarkRun(plan, lifetime_s)
+        )
         self.stage = ""
         self._plan = replace(plan, rate=search.first_rate) if search else plan
         self._verifies = verify
         self._warmup_s = warmup_s
         self._thresholds = thresholds
         self._search = search
+        self._present_load = present_load
+        self._meter = ResourceMeter(plan)
         self._document: dict[str, Any] = {}
         self._unread = "interrupted"
         """The reason why the keys were not read back, or empty."""
@@ -67,9 +83,10 @@ class Experiment:
         Raises:
             BadRequest: A key exists, and no benchmark wrote it.
             PeerUnreachable: The data could not be created.
+            KvnodeError: A process of the load generator died.
         """
         try:
-            with suppress(TimeoutError):
+            with suppress(TimeoutError), closing(self.load), closing(self._meter):
                 async with asyncio.timeout(None) as self._deadline:
                     await self._run_stages(on_step)
         except PeerUnreachable as error:
@@ -105,8 +122,11 @@ class Experiment:
             self._unread = ""
 
     async def _run_steps(self, search: CapacitySearch, on_step: Callable[[RateStep], None]) -> None:
-        while rate := search.next_rate():
-            await self._measure(f"rate {rate:,g}", replace(self._plan, rate=rate))
+        while step := search.next_step():
+            rate, least_s = step
+            duration_s = max(self._plan.duration_s, least_s)
+            stage = f"rate {rate:,g}" + (f" again, for {duration_s:g} s" if least_s else "")
+            await self._measure(stage, replace(self._plan, rate=rate, duration_s=duration_s))
             if self.load.is_stopped:
                 return
             on_step(search.note(self._document))
@@ -114,23 +134,35 @@ class Experiment:
     async def _measure(self, stage: str, plan: BenchPlan) -> None:
         self.stage = stage
         self.load.reset(plan)
+        await self._meter.prepare()
         await self.load.run(self._observing(plan))
 
     @asynccontextmanager
     async def _observing(self, plan: BenchPlan) -> AsyncIterator[None]:
         """Run the observers during a measurement, and then store its document."""
+        await self._meter.begin()
         lateness = Lateness()
         observers = [lateness.measure(), observe(plan, self.load.results)]
         if self._verifies:
             observers.append(detect_other_runs(plan, self.load.keys))
-        async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(observer) for observer in observers]
-            try:
-                yield
-            finally:
-                self._document = self.load.results.document() | {"generator": lateness.document()}
-                for task in tasks:
-                    task.cancel()
+        tasks = [spawn(observer, "benchmark observer") for observer in observers]
+        is_measured = not self.load.is_stopped
+        try:
+            yield
+        finally:
+            if is_measured:
+                self._document = self._measurements(lateness)
+            await cancel_all(tasks)
+        if is_measured:
+            self._document["servers"] = await self._meter.servers()
+
+    def _measurements(self, lateness: Lateness) -> dict[str, Any]:
+        others = self.load.process_usage
+        return self.load.results.document() | {
+            "generator": worst_of(others or [lateness.document()]),
+            "machine": self._meter.machine(sum(each["cpu"] for each in others)),
+            "servers": [],
+        }
 
     def _conclude(self) -> dict[str, Any]:
         document = self._document | (self._search.document() if self._search else {})
@@ -140,8 +172,9 @@ class Experiment:
         document["thresholds"] = [each.text for each in self._thresholds]
         if self._verifies:
             document |= self._verification()
+        document["present_load"] = self._present_load and self._present_load.document()
         document["verdicts"] = {name: each.document() for name, each in verdicts(document).items()}
-        return document
+        return {"answer": answer(document).document(), **document}
 
     def _verification(self) -> dict[str, Any]:
         keys = self.load.keys

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Iterable
 from math import ceil, log
+from operator import add
 from typing import Final
 
 PERCENTILES: Final = {"p50": 0.5, "p90": 0.9, "p95": 0.95, "p99": 0.99, "p99.9": 0.999, "max": 1.0}
@@ -38,6 +40,19 @@ class LatencyHistogram:
         self.greatest = max(self.greatest, seconds)
         self.count += 1
         self.total += seconds
+
+    @classmethod
+    def merged(cls, parts: Iterable[LatencyHistogram]) -> LatencyHistogram:
+        """Return a histogram with the durations of all parts."""
+        whole = cls()
+        for part in parts:
+            if part.count:
+                whole._buckets = [*map(add, whole._buckets, part._buckets)]
+                whole.least = min(whole.least, part.least) if whole.count else part.least
+                whole.greatest = max(whole.greatest, part.greatest)
+                whole.count += part.count
+                whole.total += part.total
+        return whole
 
     def percentile(self, share: float) -> float:
         """Return the duration at quantile ``share`` (0 to 1), or 0 if the histogram is empty."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import secrets
 from collections import Counter
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from kvnode.bench.connection import BODY_PREFIX_BYTES
@@ -52,6 +53,7 @@ class KeyTracker:
         self._unconfirmed: set[int] = set()
         self._has_begun = False
         self.puts = 0
+        self._put_step = 1
         self._value_bytes = plan.value_bytes
         self._acknowledged = [0] * plan.keys
         """The number of each key's last acknowledged put, or 0 if there is none or it was deleted since."""
@@ -66,9 +68,32 @@ class KeyTracker:
         self.attempted = self.acknowledged = self.confirmed = 0
         self._unconfirmed.clear()
 
+    def become_part(self, number: int, parts: int) -> None:
+        """Make this copy one of several that count from zero, and never use the same put number."""
+        self.attempted = self.acknowledged = self.confirmed = 0
+        self.puts += number
+        self._put_step = parts
+
+    def absorb(self, part: KeyTracker, own_keys: Iterable[int]) -> None:
+        """Take over the counts of a copy, and the state of the keys that only it wrote."""
+        keys = set(own_keys)
+        for key in keys:
+            self._acknowledged[key] = part._acknowledged[key]
+        self._unconfirmed = (self._unconfirmed - keys) | (part._unconfirmed & keys)
+        self._maybe = Counter(
+            {write: count for write, count in self._maybe.items() if write[0] not in keys}
+            | {write: count for write, count in part._maybe.items() if write[0] in keys}
+        )
+        self.lost = part.lost | self.lost
+        self.other_runs |= part.other_runs
+        self.attempted += part.attempted
+        self.acknowledged += part.acknowledged
+        self.confirmed += part.confirmed
+        self.puts = max(self.puts, part.puts)
+
     def next_value(self) -> tuple[int, bytes]:
         """Return a new put number, and a value that contains it."""
-        self.puts += 1
+        self.puts += self._put_step
         return self.puts, self._value(self.puts, self._value_bytes)
 
     def _value(self, put: int, size: int) -> bytes:

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from math import inf
 from time import thread_time
 from typing import Any, Final
 
 from kvnode.bench.histogram import LatencyHistogram
+from kvnode.process.cpu_wait import cpu_wait_s
 
 _TICK_S: Final = 0.01
 _CPU_SATURATED: Final = 0.9
+WAIT_NOTABLE: Final = 0.25
+"""A thread that waits for a core for this share of the time is short of CPU."""
 _LATENESS_NORMAL_MS: Final = {"p50": 2.0, "p99": 5.0}
 """The timers of an idle process can be this late."""
 _LATENCY_SHARE: Final = 0.25
@@ -27,6 +30,7 @@ class Lateness:
         self._delays = LatencyHistogram()
         self._began = time.monotonic()
         self._cpu_s = thread_time()
+        self._waited_s = cpu_wait_s() or 0.0
 
     async def measure(self) -> None:
         """Take samples until cancelled. A stall counts for every tick that it delays."""
@@ -39,9 +43,22 @@ class Lateness:
                 due += _TICK_S
 
     def document(self) -> dict[str, Any]:
-        """Return the lateness, and the CPU usage as a share of one core."""
-        cpu = (thread_time() - self._cpu_s) / (time.monotonic() - self._began)
-        return {"lateness_ms": self._delays.percentiles_ms(), "cpu": round(cpu, 2)}
+        """Return the lateness, and the shares of the time spent on a core and waiting for one."""
+        seconds = time.monotonic() - self._began
+        return {
+            "lateness_ms": self._delays.percentiles_ms(),
+            "cpu": round((thread_time() - self._cpu_s) / seconds, 2),
+            "cpu_wait": round(((cpu_wait_s() or 0.0) - self._waited_s) / seconds, 2),
+        }
+
+
+def worst_of(processes: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Combine the documents of the generator's processes, because any one of them can limit a run."""
+    lateness_ms = {
+        name: max(filter(None, (each["lateness_ms"][name] for each in processes)), default=figure)
+        for name, figure in processes[0]["lateness_ms"].items()
+    }
+    return {**max(processes, key=_demand), "lateness_ms": lateness_ms, "processes": len(processes)}
 
 
 def generator_limit(run: Mapping[str, Any]) -> str:
@@ -49,8 +66,12 @@ def generator_limit(run: Mapping[str, Any]) -> str:
     generator = run.get("generator")
     if not generator:
         return ""
-    if generator["cpu"] >= _CPU_SATURATED:
-        return f"it used {generator['cpu']:.0%} of its one core"
+    if _is_saturated(generator):
+        subject = "it" if generator.get("processes", 1) == 1 else "one of its processes"
+        usage = f"{subject} used {generator['cpu']:.0%} of its one core"
+        if generator["cpu"] >= _CPU_SATURATED:
+            return usage
+        return f"{usage}, and waited for it {generator['cpu_wait']:.0%} of the time"
     for name in _LATENESS_NORMAL_MS:
         if _is_late(run, name):
             return f"its timers ran {generator['lateness_ms'][name]:.1f} ms late at {name}"
@@ -60,7 +81,16 @@ def generator_limit(run: Mapping[str, Any]) -> str:
 def is_starved(run: Mapping[str, Any]) -> bool:
     """Whether the generator was a limit for most requests, so that its backlog could explain any latency."""
     generator = run.get("generator")
-    return bool(generator and (generator["cpu"] >= _CPU_SATURATED or _is_late(run, "p50")))
+    return bool(generator and (_is_saturated(generator) or _is_late(run, "p50")))
+
+
+def _is_saturated(generator: Mapping[str, Any]) -> bool:
+    return _demand(generator) >= _CPU_SATURATED
+
+
+def _demand(generator: Mapping[str, Any]) -> float:
+    """Return the share of the time for which a process had work."""
+    return float(generator["cpu"] + generator.get("cpu_wait", 0))
 
 
 def _is_late(run: Mapping[str, Any], percentile: str) -> bool:

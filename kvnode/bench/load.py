@@ -10,7 +10,7 @@ from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
 from itertools import accumulate
 from math import ceil
 from time import monotonic
-from typing import Final
+from typing import Any, Final
 
 from kvnode.bench.client import BenchClient, OperationResult
 from kvnode.bench.connection import BenchResponse
@@ -38,6 +38,8 @@ _RETRY_AFTER_PAUSE_S: Final = 0.1
 _STOP_POLL_S: Final = 0.1
 """How often a client that waits for its next request at a low rate checks for ``stop``."""
 
+Observers = AbstractAsyncContextManager[float | None]
+
 
 class BenchmarkRun:
     """One benchmark run. Call ``fill``, ``run`` and optionally ``verify`` and ``clean``, in this order.
@@ -46,6 +48,8 @@ class BenchmarkRun:
         results: The measurements, which can be read during the run.
         keys: The permitted values of each key.
         fixtures: The session and the services.
+        client_numbers: The clients of this process.
+        process_usage: The document of ``Lateness`` from each other process that sent the last load.
         fill_s: How long ``fill``, ``verify`` and ``clean`` continue without progress.
         progress: How far one of those three has come, or empty.
         is_stopped: Whether ``stop`` was called.
@@ -57,6 +61,8 @@ class BenchmarkRun:
         self.results = Results(plan, monotonic)
         self.keys = KeyTracker(plan)
         self.fixtures = Fixtures(plan, self.keys.run_id, lifetime_s or plan.duration_s)
+        self.client_numbers = range(plan.connections)
+        self.process_usage: list[dict[str, Any]] = []
         self.progress = ""
         self.is_stopped = False
         self.fill_s = max(30.0, plan.timeout_s * 3)
@@ -145,25 +151,36 @@ class BenchmarkRun:
         self.plan = plan
         self.results = Results(plan, monotonic)
 
-    async def run(self, observers: AbstractAsyncContextManager[None] | None = None) -> None:
+    async def run(self, observers: Observers | None = None) -> None:
         """Send requests for ``duration_s``, then wait up to ``timeout_s`` for those in flight.
 
         The clock and ``observers`` start after connecting, because TLS handshakes would count as latency.
+        They may yield a time in the future at which to start.
         """
         with self._clients() as clients:
             connected = await asyncio.gather(*(client.connection.is_open() for client in clients))
-            async with observers or nullcontext():
-                began = monotonic()
-                self._end = began + self.plan.duration_s
-                self.results.begin(began)
-                for _ in range(connected.count(False)):
-                    self.results.note_lost_connection()
-                if self.is_stopped:
-                    self.stop()
-                try:
+            async with observers or nullcontext() as start:
+                if start:
+                    await asyncio.sleep(start - monotonic())
+                began = start or monotonic()
+                with self._measuring(began):
+                    for _ in range(connected.count(False)):
+                        self.results.note_lost_connection()
                     await asyncio.gather(*(self._mix(began, client) for client in clients))
-                finally:
-                    self.results.end(min(monotonic(), self._end))
+
+    @contextmanager
+    def _measuring(self, began: float) -> Iterator[None]:
+        self._end = began + self.plan.duration_s
+        self.results.begin(began)
+        if self.is_stopped:
+            self.stop()
+        try:
+            yield
+        finally:
+            self.results.end(max(began, min(monotonic(), self._end)))
+
+    def close(self) -> None:
+        """Release whatever ``run`` retains between its calls."""
 
     def stop(self) -> None:
         """End every phase but ``clean`` early. Each still waits for its requests in flight."""
@@ -208,7 +225,7 @@ class BenchmarkRun:
     def _clients(self) -> Iterator[list[BenchClient]]:
         clients = [
             BenchClient(number, self.plan, self.results, self.keys, self.fixtures)
-            for number in range(self.plan.connections)
+            for number in self.client_numbers
         ]
         try:
             yield clients

@@ -116,4 +116,5 @@ class BenchPlan:
     def __reduce__(self) -> tuple[Callable[[], BenchPlan], tuple[()]]:
         """Omit the SSL context, which cannot be pickled."""
         values = {each.name: getattr(self, each.name) for each in fields(self)}
-        return partial(BenchPlan, **values | {"ssl": None}), ()
+        del values["ssl"]
+        return partial(BenchPlan, **values), ()

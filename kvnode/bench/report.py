@@ -9,8 +9,14 @@ from typing import Final
 
 from kvnode.bench.charts import Axis, ChartMarker, Trace, bar_chart, line_chart, time_chart
 from kvnode.bench.comparison import compare, side_by_side
-from kvnode.bench.summary import OPERATION_COLUMNS, STEP_COLUMNS, RunSummary, step_rows
-from kvnode.bench.verdicts import Verdict
+from kvnode.bench.summary import (
+    OPERATION_COLUMNS,
+    SERVER_COLUMNS,
+    STEP_COLUMNS,
+    RunSummary,
+    step_rows,
+)
+from kvnode.bench.verdict import Verdict
 
 _COLORS: Final = ("#2f7ed8", "#e07b00", "#b04fc4")
 """One color for each series. A comparison has one for each run, and dashes for its series."""
@@ -50,6 +56,11 @@ def render(runs: Sequence[RunSummary]) -> str:
         *map(_headline, runs),
         *(_capacity(run) for run in runs if run.steps),
         *_results(runs),
+        *(
+            _table(f"Nodes of {run.name}", SERVER_COLUMNS, run.servers)
+            for run in runs
+            if run.servers
+        ),
         *_charts(runs),
         _table(
             "Settings",
@@ -75,7 +86,7 @@ def _headline(run: RunSummary) -> str:
     facts = [run.name, run.server, f"{run.date:%Y-%m-%d %H:%M %Z}" if run.date else ""]
     verdicts = sorted(run.verdicts.values(), key=lambda verdict: verdict.state != "failed")
     summary = f"<p>{escape(' · '.join(filter(None, facts)))}<br>\n{text}.</p>"
-    return "\n".join([summary, *map(_banner, verdicts)])
+    return "\n".join([_banner(run.answer), *map(_banner, verdicts), summary])
 
 
 def _banner(verdict: Verdict) -> str:

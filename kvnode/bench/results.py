@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvnode.bench.histogram import LatencyHistogram
 from kvnode.bench.plan import WRITES, BenchPlan, Operation, RequestOutcome
@@ -31,6 +31,16 @@ class OperationStats:
     def answered(self) -> int:
         """The number of successful requests."""
         return self.times.count
+
+
+class Totals(NamedTuple):
+    """The counts of one generator process. ``Results`` explains them."""
+
+    nodes: Counter[str]
+    reasons: Counter[str]
+    not_found: dict[Operation, int]
+    unsent: int
+    busy_s: float
 
 
 class Results:
@@ -60,7 +70,6 @@ class Results:
         self.leader_changes: list[float] = []
         self._date = datetime.now(UTC)
         self.busy_s = 0.0
-        self._all = LatencyHistogram()
         self._rounds = [Round() for _ in range(plan.rounds)]
         self._round_s = plan.duration_s / plan.rounds
         self._plan = plan
@@ -94,7 +103,6 @@ class Results:
         stats.times.add(now - due)
         second.times.add(now - due)
         current_round.add(operation, now - due)
-        self._all.add(now - due)
         if operation in WRITES:
             self._note_gap(now)
             self._acknowledged_at = now
@@ -111,13 +119,32 @@ class Results:
     def note_lost_connection(self) -> None:
         """Count a connection that broke or could not be opened during the measurement."""
         if self._began and not self._ended:
-            self.connections_lost += 1
-            self._series.at(self.seconds).connections_lost += 1
+            self.note_lost_connection_at(self._clock())
 
-    def note_reason(self, reason: str) -> None:
+    def note_lost_connection_at(self, now: float) -> None:
+        """Count a connection that was lost at a time within the measurement."""
+        self.connections_lost += 1
+        self._series.at(now - self._began).connections_lost += 1
+
+    def note_reason(self, reason: str, count: int = 1) -> None:
         """Count a failure message. Only a limited number of distinct messages is retained."""
         if reason in self.reasons or len(self.reasons) < _REASONS_MAX:
-            self.reasons[reason] += 1
+            self.reasons[reason] += count
+
+    def totals(self) -> Totals:
+        """Return the counts that have no time."""
+        not_found = {operation: stats.not_found for operation, stats in self.tallies.items()}
+        return Totals(self.nodes, self.reasons, not_found, self.unsent, self.busy_s)
+
+    def add(self, totals: Totals) -> None:
+        """Add the totals of another process."""
+        self.nodes += totals.nodes
+        for reason, count in totals.reasons.items():
+            self.note_reason(reason, count)
+        for operation, count in totals.not_found.items():
+            self.tallies[operation].not_found += count
+        self.unsent += totals.unsent
+        self.busy_s += totals.busy_s
 
     @property
     def seconds(self) -> float:
@@ -141,6 +168,7 @@ class Results:
     def document(self) -> dict[str, Any]:
         """Return the results as a JSON document. Latencies are in milliseconds."""
         seconds, plan = self.seconds, self._plan
+        overall = LatencyHistogram.merged(stats.times for stats in self.tallies.values())
         has_writes = any(op in WRITES for op in self.tallies)
         finished = (
             self._rounds[: int(seconds / self._round_s)] if self.interrupted else self._rounds
@@ -179,7 +207,7 @@ class Results:
             "failures": dict(self.reasons.most_common()),
             "unsent": self.unsent if plan.rate else None,
             "interrupted": self.interrupted,
-            "all_latency_ms": self._all.percentiles_ms(self.unsuccessful),
+            "all_latency_ms": overall.percentiles_ms(self.unsuccessful),
             "busy_connections": round(self.busy_s / seconds, 4) if seconds else 0.0,
             "rounds": [each.document(self._round_s) for each in finished],
             "series": self._series.document(seconds),

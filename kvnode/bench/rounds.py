@@ -15,19 +15,18 @@ class Round:
     def __init__(self) -> None:
         """Create an empty round."""
         self.unsuccessful = 0
-        self._all = LatencyHistogram()
         self._operations: defaultdict[Operation, LatencyHistogram] = defaultdict(LatencyHistogram)
 
     def add(self, operation: Operation, latency_s: float) -> None:
         """Record a successful request."""
-        self._all.add(latency_s)
         self._operations[operation].add(latency_s)
 
     def document(self, seconds: float) -> dict[str, Any]:
         """Return the figures that a comparison tests."""
+        overall = LatencyHistogram.merged(self._operations.values())
         return {
-            "per_second": round(self._all.count / seconds, 1),
+            "per_second": round(overall.count / seconds, 1),
             "unsuccessful": self.unsuccessful,
-            "p99_ms": self._all.percentiles_ms(self.unsuccessful)["p99"],
+            "p99_ms": overall.percentiles_ms(self.unsuccessful)["p99"],
             "p50_ms": {op.value: times.document()["p50"] for op, times in self._operations.items()},
         }

@@ -10,8 +10,10 @@ from datetime import datetime
 from math import inf, isfinite
 from typing import Any, Final, NamedTuple
 
+from kvnode.bench.answer import answer
 from kvnode.bench.capacity import RateStep
 from kvnode.bench.lateness import generator_limit, is_starved
+from kvnode.bench.limits import node_label
 from kvnode.bench.thresholds import (
     FAILURES,
     Threshold,
@@ -20,13 +22,15 @@ from kvnode.bench.thresholds import (
     unsuccessful,
     unsuccessful_percent,
 )
-from kvnode.bench.verdicts import Verdict, verdicts
+from kvnode.bench.verdict import Verdict
+from kvnode.bench.verdicts import verdicts
 from kvnode.errors import BadRequest
 
 PERCENTILES: Final = ("p50", "p90", "p99", "p99.9", "max")
 OPERATION_COLUMNS: Final = (
     "operation", "answered", "per second", *(f"{name} ms" for name in PERCENTILES), *FAILURES,
 )  # fmt: skip
+SERVER_COLUMNS: Final = ("node", "core used", "waited for a core", "disk busy", "mean sync ms")
 STEP_COLUMNS: Final = ("rate", "per second", "p50 ms", "p99 ms", "unsuccessful", "target")
 
 
@@ -48,6 +52,7 @@ class RunSummary:
     name: str
     date: datetime | None
     server: str
+    answer: Verdict
     verdicts: dict[str, Verdict]
     steps: list[RateStep]
     """The steps of a capacity search, by rate."""
@@ -65,6 +70,8 @@ class RunSummary:
     """The seconds into the run at which a new leader was seen."""
     operations: list[tuple[str, ...]]
     """A row of ``OPERATION_COLUMNS`` for each operation."""
+    servers: list[tuple[str, ...]]
+    """A row of ``SERVER_COLUMNS`` for each node that reported its usage."""
     settings: dict[str, str]
     load: dict[str, object]
     """The settings in a comparable format. The mix is each operation's fraction of the requests."""
@@ -104,6 +111,7 @@ class RunSummary:
             name,
             date=datetime.fromisoformat(document["date"]) if "date" in document else None,
             server=str(document.get("server") or ""),
+            answer=answer(document),
             verdicts=verdicts(document),
             steps=sorted(
                 RateStep(**step) for step in document.get("capacity", {}).get("steps", ())
@@ -117,6 +125,7 @@ class RunSummary:
             rounds=_rounds(document),
             leader_changes=[_number(at) for at in document.get("leader_changes_s", ())],
             operations=[_row(*item) for item in document["operations"].items()],
+            servers=[*map(_server_row, document.get("servers", ()))],
             settings={key: _setting(value) for key, value in document["settings"].items()},
             load={**document["settings"], "mix": _fractions(document["settings"]["mix"])},
             figures={label: _number(figure) for label, figure in _figures(document)},
@@ -178,6 +187,15 @@ def _row(name: str, figures: Mapping[str, Any]) -> tuple[str, ...]:
             for column in PERCENTILES
         ),
         *(str(figures[outcome]) for outcome in FAILURES),
+    )
+
+
+def _server_row(server: Mapping[str, Any]) -> tuple[str, ...]:
+    shares = (server[name] for name in ("cpu", "cpu_wait", "disk_busy"))
+    return (
+        node_label(server),
+        *("-" if share is None else f"{share:.0%}" for share in shares),
+        format_figure(server["sync_ms"]),
     )
 
 

@@ -15,6 +15,12 @@ _UNSENT_TOLERATED: Final = 0.01
 """The share of requests that may be unsent, because a few become due just before the end of any run."""
 _UNSENT_S_MAX: Final = 1.0
 """Limits that share in a long run, where it would hide an outage at the end."""
+REQUESTS_MIN: Final = {
+    name: round(3 / (1 - share)) for name, share in PERCENTILES.items() if share < 1
+}
+"""The requests that a percentile needs. With fewer, one outlier can decide it, and a run without a slow
+request is not evidence at 95 % confidence (the rule of three).
+"""
 _SYNTAX: Final = re.compile(r"(?:([a-z]+)\.)?([a-z0-9.]+)([<>]=?)([0-9]+(?:\.[0-9]+)?)(.*)")
 _RELATIONS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 _UNITS: Final = {
@@ -63,9 +69,46 @@ class Threshold(NamedTuple):
         elif self.metric == "errors":
             figure = unsuccessful_percent(run)
         else:
-            scope = run["operations"][self.operation] if self.operation else run
-            figure = scope["all_latency_ms"][self.metric]
+            figure = self._latencies(run)[self.metric]
         return figure
+
+    def holds(self, figure: float | None) -> bool:
+        """Whether a figure exists and is within the limit."""
+        return figure is not None and _RELATIONS[self.relation](figure, self.limit)
+
+    def is_undecided(self, run: Mapping[str, Any]) -> bool:
+        """Whether the percentile has too few requests, unless a lower one with enough exceeds the limit."""
+        count = sent(run, self.operation)
+        return count < REQUESTS_MIN.get(self.metric, 0) and all(
+            self.holds(self._latencies(run)[name])
+            for name, needed in REQUESTS_MIN.items()
+            if needed <= count
+        )
+
+    def _latencies(self, run: Mapping[str, Any]) -> Mapping[str, float | None]:
+        scope = run["operations"][self.operation] if self.operation else run
+        latencies: Mapping[str, float | None] = scope["all_latency_ms"]
+        return latencies
+
+
+def sent(run: Mapping[str, Any], operation: str = "") -> int:
+    """Return the number of requests of one operation, or of all."""
+    operations = [run["operations"][operation]] if operation else run["operations"].values()
+    return sum(each[name] for each in operations for name in ("answered", *FAILURES))
+
+
+def undecided(run: Mapping[str, Any], thresholds: Sequence[Threshold]) -> list[str]:
+    """Describe each threshold for which the run has too few requests."""
+    return [
+        f"{each.text} needs {REQUESTS_MIN[each.metric]:,} requests and had {sent(run, each.operation):,}"
+        for each in thresholds
+        if each.is_undecided(run)
+    ]
+
+
+def is_within_limits(run: Mapping[str, Any], thresholds: Sequence[Threshold]) -> bool:
+    """Whether every figure is within its limit, regardless of the number of requests."""
+    return all(each.holds(each.measure(run)) for each in thresholds)
 
 
 def unsuccessful(run: Mapping[str, Any]) -> int:
@@ -75,8 +118,7 @@ def unsuccessful(run: Mapping[str, Any]) -> int:
 
 def unsuccessful_percent(run: Mapping[str, Any]) -> float | None:
     """Return the share of unsuccessful requests, or None if no request was sent."""
-    sent = run["requests"] + unsuccessful(run)
-    return 100 * unsuccessful(run) / sent if sent else None
+    return 100 * unsuccessful(run) / sent(run) if sent(run) else None
 
 
 def missed_rate(run: Mapping[str, Any]) -> bool:
@@ -100,10 +142,12 @@ def outage_s(run: Mapping[str, Any]) -> int:
 def misses(run: Mapping[str, Any], thresholds: Sequence[Threshold]) -> Iterator[str]:
     """Yield each reason why a run missed its target. A failure is one, unless ``errors`` has a threshold."""
     for threshold in thresholds:
+        if threshold.is_undecided(run):
+            continue
         figure = threshold.measure(run)
         if figure is None:
             yield f"{threshold.text} (too few successful requests)"
-        elif not _RELATIONS[threshold.relation](figure, threshold.limit):
+        elif not threshold.holds(figure):
             unit = next(iter(_UNITS[threshold.metric]))
             yield f"{threshold.text} (was {figure:,.2f} {unit})"
     if unsuccessful(run) and all(each.metric != "errors" for each in thresholds):

@@ -3,36 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final
 
-from kvnode.bench.lateness import generator_limit
-from kvnode.bench.thresholds import FAILURES, Threshold, missed_rate, misses, unsuccessful
+from kvnode.bench.limits import limits
+from kvnode.bench.thresholds import (
+    FAILURES,
+    Threshold,
+    is_within_limits,
+    missed_rate,
+    misses,
+    undecided,
+    unsuccessful,
+)
+from kvnode.bench.verdict import Verdict
 
 _UNCHECKED: Final = ("stale", "list", "recurse", "health", "register", "renew")
 _LIMITS: Final = {
     "cluster": "",
     "max_rate": "The search ended at --max-rate.",
-    "generator": "The load generator was the limit. Run it on an idle machine.",
+    "generator": "The load generator was the limit.",
+    "too_few_requests": "A step had too few requests for the percentile. Raise --rate or --duration.",
     "connections": "All connections were busy before the cluster slowed down. Raise --connections.",
     "interrupted": "The search was interrupted.",
 }
-
-
-class Verdict(NamedTuple):
-    """A conclusion about a run or a comparison."""
-
-    state: Literal["passed", "failed", "warning", "unknown"]
-    text: str
-    detail: str = ""
-    """The limits of the conclusion, or advice."""
-    is_fatal: bool = False
-    """Whether the command exits with 1."""
-    message: str = ""
-    """Replaces ``text`` on standard error, where scripts match the wording."""
-
-    def document(self) -> dict[str, str]:
-        """Return the fields of the JSON output."""
-        return {"state": self.state, "text": self.text, "detail": self.detail}
 
 
 def verdicts(run: Mapping[str, Any]) -> dict[str, Verdict]:
@@ -43,7 +36,7 @@ def verdicts(run: Mapping[str, Any]) -> dict[str, Verdict]:
         "reads": _reads(run),
         "thresholds": _thresholds(run),
         "verification": _verification(run),
-        "generator": _generator(run),
+        **limits(run),
     }
     return {subject: verdict for subject, verdict in subjects.items() if verdict}
 
@@ -139,8 +132,14 @@ def _thresholds(run: Mapping[str, Any]) -> Verdict | None:
         return Verdict("unknown", "Thresholds not checked: the run was interrupted.")
     if "capacity" in run and texts == run["capacity"]["target"]:
         return None
-    if missed := list(misses(run, [*map(Threshold.parse, texts)])):
+    thresholds = [*map(Threshold.parse, texts)]
+    if missed := list(misses(run, thresholds)):
         return Verdict("failed", f"Thresholds missed: {', '.join(missed)}.", is_fatal=True)
+    if too_few := undecided(run, thresholds):
+        is_within = is_within_limits(run, thresholds)
+        detail = f"These few were {'' if is_within else 'not '}within the limits. Raise --duration."
+        text = f"Thresholds undecided: {', '.join(too_few)}."
+        return Verdict("unknown", text, detail, is_fatal=not is_within)
     detail = "" if run["settings"]["rate"] else "Without --rate, the percentiles understate stalls."
     return Verdict("passed", f"Thresholds met: {', '.join(texts)}.", detail)
 
@@ -155,18 +154,10 @@ def _capacity(run: Mapping[str, Any]) -> Verdict | None:
         advice = limit or "Relax the target, or start with a lower --rate."
         return Verdict("failed", f"None of the tested rates met {target}.", advice, is_fatal=True)
     result = f"{capacity['rate']:,g} requests per second at {target}."
-    detail = f"Each rate ran for {run['settings']['duration_s']:g} s; rarer stalls may be missing."
+    if too_few := undecided(run, [*map(Threshold.parse, capacity["target"])]):
+        text = f"Capacity: perhaps {result}"
+        return Verdict("unknown", text, f"{limit} {', '.join(too_few)}.".lstrip())
+    detail = f"That rate ran for {run['settings']['duration_s']:g} s; rarer stalls may be missing."
     if limit:
         return Verdict("warning", f"Capacity: at least {result}", f"{limit} {detail}")
     return Verdict("passed", f"Capacity: {result}", detail)
-
-
-def _generator(run: Mapping[str, Any]) -> Verdict | None:
-    if run.get("capacity", {}).get("limit") == "generator":
-        return None  # the verdict on the capacity reports it
-    if limit := generator_limit(run):
-        advice = (
-            "The cluster may be faster. Use an idle machine, or several generators at lower rates."
-        )
-        return Verdict("warning", f"The load generator was a limit: {limit}.", advice)
-    return None

@@ -288,7 +288,7 @@ async def test_search_does_not_take_a_late_generator_for_the_capacity():
         at(1.6, block_the_loop)
         run = await search(url)
     assert "generator was the limit" in run.verdicts["capacity"].detail
-    assert "generator" not in run.verdicts
+    assert "ms late at p99" in run.verdicts["generator"].text
 
 
 async def test_search_for_an_impossible_target_fails():
@@ -394,5 +394,51 @@ async def test_outage_misses_the_thresholds_of_a_run_without_a_rate(stall_s, thr
         pause = asyncio.Event()
         at(0.5, lambda: setattr(store, "pause", pause))
         at(0.5 + stall_s, pause.set)
-        trial = experiment(url, thresholds=thresholds, rate=0, connections=1, duration_s=3.001)
+        trial = experiment(url, thresholds=thresholds, rate=0, connections=2, duration_s=3.001)
         assert states(await finish(trial))["thresholds"] == state
+
+
+def delay_one_request(store, after_s):
+    delays = []
+    at(after_s, lambda: delays.append(0.1))
+    store.delay_s = lambda: delays.pop() if delays else 0.005
+
+
+@pytest.mark.parametrize(
+    ("fault", "state", "is_fatal"),
+    [("none", "unknown", False), ("outlier", "unknown", True), ("slow", "failed", True)],
+)
+async def test_percentile_of_few_requests_is_undecided_unless_most_are_slow(fault, state, is_fatal):
+    async with fake_store() as (store, url):
+        if fault == "outlier":
+            delay_one_request(store, 2)
+        elif fault == "slow":
+            store.delay_s = lambda: 0.1
+        run = await finish(experiment(url, thresholds="p99<50ms", rate=12.5, duration_s=5))
+    verdict = run.verdicts["thresholds"]
+    assert (verdict.state, verdict.is_fatal) == (state, is_fatal)
+    assert ("needs 300 requests and had 63" in verdict.text) == (state == "unknown")
+    assert " at p90 = " in run.answer.text
+
+
+@pytest.mark.parametrize("target", ["p99<50ms", "put.p99<50ms"])
+async def test_search_repeats_a_step_that_one_outlier_would_decide(target):
+    async with fake_store() as (store, url):
+        delay_one_request(store, 0.6)
+        run = await search(url, target, max_rate=50)
+    (step,) = run.steps
+    assert (step.rate, step.result) == (50, "met")
+    assert run.answer.text.startswith("Your cluster sustains at least 50 requests/s at ")
+
+
+async def test_search_goes_lower_if_its_best_short_step_does_not_hold():
+    """At a rate of 100, the store becomes slow after one second."""
+    async with fake_store() as (store, url):
+        limits = [Threshold.parse("p99<50ms")]
+        steps = CapacitySearch(limits, 100, 100)
+        trial = Experiment(plan(url, "get", duration_s=0.5), thresholds=limits, search=steps)
+        load = trial.load
+        store.delay_s = lambda: 0.1 if load.plan.rate >= 100 and load.results.seconds > 1 else 0.005
+        run = await finish(trial)
+    assert 95 < run.figures["capacity per second"] < 100
+    assert states(run)["capacity"] == "passed"

@@ -24,6 +24,7 @@ async def bench_clock(virtual_time: None, monkeypatch: pytest.MonkeyPatch) -> No
     for module in ("load", "client"):
         monkeypatch.setattr(f"kvnode.bench.{module}.monotonic", asyncio.get_running_loop().time)
     monkeypatch.setattr("kvnode.bench.lateness.thread_time", lambda: 0.0)
+    monkeypatch.setattr("kvnode.bench.lateness.cpu_wait_s", lambda: 0.0)
 
 
 class FakeStore:

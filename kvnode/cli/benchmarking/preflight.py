@@ -1,4 +1,4 @@
-"""Finds wrong TLS options with the ordinary client, before the load generator opens its connections."""
+"""Finds wrong TLS options and the present load with the ordinary client, before the benchmark begins."""
 
 from __future__ import annotations
 
@@ -6,12 +6,15 @@ from dataclasses import replace
 from ssl import SSLEOFError, SSLSyscallError, SSLZeroReturnError
 from typing import Final
 
+from kvnode.bench.present_load import PresentLoad
+from kvnode.cli.cluster.clients import cluster_usage
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import fail, print_message
 from kvnode.client import KvnodeClient
-from kvnode.errors import KvnodeError, Reason
+from kvnode.errors import BadRequest, KvnodeError, Reason
 
 _TIMEOUT_S: Final = 5.0
+_CLIENTS_MAX: Final = 1000
 _TLS_MISTAKES: Final = frozenset({
     Reason.HTTPS_REQUIRED, Reason.CLIENT_CERTIFICATE_REQUIRED, Reason.CERTIFICATE_UNTRUSTED,
     Reason.CERTIFICATE_NAME_MISMATCH, Reason.CERTIFICATE_EXPIRED, Reason.TLS_FAILED,
@@ -47,3 +50,30 @@ def _tls_mistake(cluster: ClusterAccess) -> str:
         if error.reason in _TLS_MISTAKES and not was_closed:
             return str(error)
     return ""
+
+
+def find_present_load(cluster: ClusterAccess, prefix: str) -> PresentLoad | None:
+    """Return the load of the cluster's other clients, or None if it cannot be known."""
+    try:
+        return _present_load(replace(cluster, timeout_s=_TIMEOUT_S), prefix)
+    except (KvnodeError, ValueError, LookupError, TypeError):  # a proxy may send any response
+        return None
+
+
+def require_present_load(cluster: ClusterAccess, prefix: str) -> PresentLoad:
+    """Return the load of the cluster's other clients, for ``--mix current``.
+
+    Raises:
+        KvnodeError: The load cannot be known, or there is none.
+    """
+    load = _present_load(cluster, prefix)
+    if not load.mix():
+        raise BadRequest("--mix current: the cluster serves no requests now; try --mix production")
+    return load
+
+
+def _present_load(cluster: ClusterAccess, prefix: str) -> PresentLoad:
+    usage = cluster_usage(cluster, limit=_CLIENTS_MAX)
+    if usage is None:
+        raise BadRequest("--mix current requires a kvnode server; try --mix production")
+    return PresentLoad.of(usage, prefix)

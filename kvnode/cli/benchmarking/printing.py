@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from math import ceil
 from pathlib import Path
 from typing import Annotated, Any
@@ -10,8 +11,14 @@ from typing import Annotated, Any
 import typer
 
 from kvnode.bench.report import render
-from kvnode.bench.summary import OPERATION_COLUMNS, STEP_COLUMNS, RunSummary, step_rows
-from kvnode.bench.verdicts import Verdict
+from kvnode.bench.summary import (
+    OPERATION_COLUMNS,
+    SERVER_COLUMNS,
+    STEP_COLUMNS,
+    RunSummary,
+    step_rows,
+)
+from kvnode.bench.verdict import Verdict
 from kvnode.cli.output import Output, emit_json, emit_table, print_message
 
 _LOST_WRITES_PRINTED_MAX = 10
@@ -24,24 +31,31 @@ HtmlOption = Annotated[
 
 
 def print_run(document: dict[str, Any], output: Output, html: Path | None) -> bool:
-    """Print the figures and the verdicts of a run. Return False if a verdict is fatal."""
+    """Print the answer, the verdicts and the figures of a run. Return False if a verdict is fatal."""
     run = RunSummary.of(document["settings"]["addresses"][0], document)
     if output is Output.json:
         emit_json(document)
-    elif run.steps:
+    with suppress(OSError):  # after SIGHUP the terminal is gone, but stdout may be a file
+        _print_conclusions(run, document)
+    if output is Output.text and run.steps:
         emit_table(STEP_COLUMNS, step_rows(run.steps))
-    else:
+    elif output is Output.text:
         emit_table(OPERATION_COLUMNS, run.operations)
         _print_totals(document)
+        _print_servers(run)
         _print_histogram(run.histogram)
-    print_warnings(run)
     write_html([run], html)
+    return not any(verdict.is_fatal for verdict in run.verdicts.values())
+
+
+def _print_conclusions(run: RunSummary, document: dict[str, Any]) -> None:
+    print_verdicts(run)
     for lost in document.get("verified", {}).get("lost", [])[:_LOST_WRITES_PRINTED_MAX]:
         print_message(
             "LOST {key}: write {acknowledged} was acknowledged, found {found}".format(**lost)
         )
-    print_verdicts(run)
-    return not any(verdict.is_fatal for verdict in run.verdicts.values())
+    print_warnings(run)
+    print_message("")
 
 
 def print_warnings(run: RunSummary, prefix: str = "") -> None:
@@ -53,7 +67,8 @@ def print_warnings(run: RunSummary, prefix: str = "") -> None:
 
 
 def print_verdicts(run: RunSummary, prefix: str = "") -> None:
-    """Print the verdicts of a run, except for a verification that was not requested."""
+    """Print the answer and the verdicts of a run, except for a verification that was not requested."""
+    print_verdict(run.answer, prefix)
     for subject, verdict in run.verdicts.items():
         if subject != "verification" or verdict.message:
             print_verdict(verdict, prefix)
@@ -71,6 +86,12 @@ def write_html(runs: Sequence[RunSummary], path: Path | None) -> None:
     if path:
         path.write_text(render(runs), encoding="utf-8", errors="backslashreplace")
         print_message(f"wrote {path}")
+
+
+def _print_servers(run: RunSummary) -> None:
+    for name, *figures in run.servers:
+        pairs = zip(SERVER_COLUMNS[1:], figures, strict=True)
+        print_message(f"{name}: " + ", ".join(map(" ".join, pairs)))
 
 
 def _print_histogram(histogram: Mapping[float, int]) -> None:
@@ -98,6 +119,8 @@ def _print_totals(document: dict[str, Any]) -> None:
         print_message(f"{count} x {reason}")
     generator = document["generator"]
     if (late_ms := generator["lateness_ms"]["p99"]) is not None:
+        count = generator["processes"]
+        busiest = f" (the busiest of {count} processes)" if count > 1 else ""
         print_message(
-            f"load generator: {generator['cpu']:.0%} of a core, {late_ms:.1f} ms late at p99"
+            f"load generator{busiest}: {generator['cpu']:.0%} of a core, {late_ms:.1f} ms late at p99"
         )

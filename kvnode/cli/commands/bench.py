@@ -6,6 +6,7 @@ import asyncio
 import os
 import shlex
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Annotated, Any
 
@@ -16,7 +17,11 @@ from kvnode.bench.capacity import CapacitySearch, RateStep
 from kvnode.bench.experiment import Experiment
 from kvnode.bench.plan import BenchPlan, Operation
 from kvnode.bench.thresholds import Threshold
-from kvnode.cli.benchmarking.preflight import check_tls_options
+from kvnode.cli.benchmarking.preflight import (
+    check_tls_options,
+    find_present_load,
+    require_present_load,
+)
 from kvnode.cli.benchmarking.printing import HtmlOption, print_run
 from kvnode.cli.benchmarking.progress import showing_progress
 from kvnode.cli.benchmarking.signals import stop_on_signals
@@ -29,6 +34,7 @@ from kvnode.errors import BadRequest
 from kvnode.process.event_loop import loop_factory
 
 _WARMUP_S = 5.0
+_DEFAULT_MIX = "put=20,get=80"
 _PRODUCTION_MIX = "get=45,recurse=15,health=15,renew=10,put=10,register=5"
 
 
@@ -41,9 +47,10 @@ def bench(
             help="Operations and their weights, such as put=20,get=80, or just put. Operations: "
             "put, get (linearizable), stale, delete, list (10 names), recurse (100 values), txn, "
             "lock (acquire and release), watch (from a put to its watcher), health (10 instances), "
-            f"register (a check update), renew (a session). production means {_PRODUCTION_MIX}.",
+            f"register (a check update), renew (a session). production means {_PRODUCTION_MIX}. "
+            "current copies the cluster's present load, and needs operator:read.",
         ),
-    ] = "put=20,get=80",
+    ] = _DEFAULT_MIX,
     duration_s: Annotated[
         float,
         duration_option(
@@ -58,6 +65,14 @@ def bench(
             "--connections", "-c", help="Number of connections, each with one request in flight."
         ),
     ] = 32,
+    processes: Annotated[
+        int,
+        typer.Option(
+            "--processes",
+            min=1,
+            help="Number of processes that share the connections. Each can use one core.",
+        ),
+    ] = 1,
     rate: Annotated[
         float,
         typer.Option(
@@ -131,10 +146,10 @@ def bench(
 ) -> None:
     """Measure the throughput and latency of a cluster.
 
-    Progress goes to stderr and the result to stdout. Connections are spread over all addresses in
-    --http-addr and fail over to the next one, so you can kill nodes during the run. The result includes
-    the longest gap between acknowledged writes, and in JSON the figures of each second. Ctrl-C, SIGTERM and
-    SIGHUP print the results so far and clean up. Any server with Consul's API can be measured.
+    Progress and the verdicts go to stderr, and the figures to stdout. Connections are spread over all
+    addresses in --http-addr and fail over to the next one, so you can kill nodes during the run. The result
+    includes the longest gap between acknowledged writes, and in JSON the figures of each second. Ctrl-C,
+    SIGTERM and SIGHUP print the results so far and clean up. Any server with Consul's API can be measured.
 
     The keys are --prefix and eight digits. Other keys are never changed or deleted: if one has such a name,
     the command exits with 2. Some operations need a session or a catalog node with 20 services. Their names
@@ -146,7 +161,7 @@ def bench(
     inconclusive.
 
     Examples: kvnode bench · kvnode bench --rate 300 -d 30 --verify ·
-    kvnode bench --find-capacity --threshold 'p99<20ms' ·
+    kvnode bench --mix current --find-capacity --threshold 'p99<20ms' ·
     kvnode bench --mix production --html report.html ·
     kvnode bench --rate 500 --http-addr localhost:8500,localhost:8501,localhost:8502 --output json
     """
@@ -156,12 +171,13 @@ def bench(
         raise BadRequest(f"--html: {html} cannot be written; check its directory and permissions")
     if max_rate and not find_capacity:
         raise BadRequest("--max-rate limits --find-capacity; for a single run, use --rate")
+    copies_load = mix.strip().lower() == "current"
     urls = [*map(base_url, cluster.addresses)]
     plan = BenchPlan(
         addresses=[url.with_user(None) for url in urls],
         tls=cluster.tls,
         ssl=cluster.tls.context(),
-        mix=parse_mix(mix),
+        mix=parse_mix(_DEFAULT_MIX if copies_load else mix),
         connections=connections,
         duration_s=duration_s * rounds,
         rounds=rounds,
@@ -178,10 +194,17 @@ def bench(
     if warmup_s is None:
         warmup_s = min(_WARMUP_S, duration_s) if find_capacity or rounds > 1 else 0.0
     search = CapacitySearch(thresholds, rate, max_rate) if find_capacity else None
-    experiment = Experiment(
-        plan, verify=verify, warmup_s=warmup_s, thresholds=thresholds, search=search
-    )
     check_tls_options(cluster)
+    present = (require_present_load if copies_load else find_present_load)(cluster, prefix)
+    experiment = Experiment(
+        replace(plan, mix=present.mix()) if present and copies_load else plan,
+        verify=verify,
+        warmup_s=warmup_s,
+        thresholds=thresholds,
+        search=search,
+        processes=processes,
+        present_load=present,
+    )
     report = partial(print_run, output=output, html=html)
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         code = runner.run(_run(experiment, report, keep=keep, quiet=quiet))

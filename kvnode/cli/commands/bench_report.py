@@ -67,4 +67,9 @@ def bench_report(
 
 def _document(run: RunSummary) -> dict[str, object]:
     verdicts = {subject: verdict.document() for subject, verdict in run.verdicts.items()}
-    return {"file": run.name, "figures": run.figures, "verdicts": verdicts}
+    return {
+        "file": run.name,
+        "answer": run.answer.document(),
+        "figures": run.figures,
+        "verdicts": verdicts,
+    }

@@ -180,6 +180,7 @@ def test_default_output_is_a_table(run: Run) -> None:
         ["--value-bytes", "1"],
         ["--find-capacity"],
         ["--max-rate=5"],
+        ["--processes=3", "--connections=2"],
         ["--threshold=lock.p99<1s"],
         ["--threshold=gap<1s", "--mix=get"],
         ["--html", "missing/report.html"],
@@ -255,3 +256,42 @@ def test_keys_are_deleted_after_a_snapshot_restore(tmp_path: Path) -> None:
         assert asyncio.run(load.clean()) == []
         with SyncKvnodeClient(url) as client:
             assert client.request("GET", "/v1/kv/kvnode-bench/?keys").status == 404
+
+
+@pytest.mark.slow
+def test_every_report_begins_with_the_answer(
+    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvnode.bench.resources._TIMEOUT_S", HANG_S)
+    page = tmp_path / "report.html"
+    words = ("bench", "-d", "0.1", "-c", "2", "--keys", "2", "-q")
+    assert run(*words).output.startswith("Your cluster ")
+    document = json.loads(run(*words, "-o", "json", "--html", str(page)).stdout)
+    assert next(iter(document)) == "answer"
+    assert page.read_text().split("<h2>")[1].startswith(document["answer"]["text"])
+    (server,) = document["servers"]
+    assert (server["name"], server["leader"], server["local"]) == ("solo", True, True)
+    assert server["cpu"] is not None
+    assert server["compiled"] is ("build" not in document["verdicts"])
+
+
+@pytest.mark.slow
+def test_current_mix_is_that_of_the_present_load(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    load = {
+        "MainRequest": "GET /v1/kv/a",
+        "ReadsPerSecond": 27,
+        "WritesPerSecond": 3,
+        "Watchers": 0,
+    }
+    usage = {"Addresses": [{"Nodes": [load]}], "Members": [], "Truncated": False}
+    reports = iter([usage, usage | {"Addresses": []}, None])
+    monkeypatch.setattr(
+        "kvnode.cli.benchmarking.preflight.cluster_usage", lambda *_, **__: next(reports)
+    )
+    words = ("bench", "--mix=current", "-d", "0.1", "-c", "2", "--keys", "2", "-o", "json")
+    document = json.loads(run(*words).stdout)
+    assert document["settings"]["mix"] == {"get": 90, "put": 10}
+    assert document["answer"]["text"].startswith("Your cluster serves 30 requests/s now, and ")
+    for reason in ("serves no requests", "requires a kvnode server"):
+        done = run(*words)
+        assert (done.exit_code, reason in done.stderr) == (2, True)

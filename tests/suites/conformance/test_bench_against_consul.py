@@ -26,4 +26,6 @@ def test_capacity_search_with_the_production_mix_is_verified(tmp_path):
     assert document["server"].startswith("Consul ")
     assert document["capacity"]["rate"]
     assert document["failures"] == {}
+    assert (document["present_load"], document["servers"]) == (None, [])
+    assert document["answer"]["text"].startswith("Your cluster sustains ")
     assert document["verdicts"]["verification"]["state"] == "passed"

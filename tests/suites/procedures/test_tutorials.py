@@ -152,7 +152,8 @@ def test_benchmark(terminal: Terminal) -> None:
             "--duration 5", "--duration 1 --max-rate 100"
         )
         # The verdict depends on the machine's speed, so tests/bench checks it on virtual time.
-        terminal.run(search.strip() + " || [ $? = 1 ]")
+        # A step is repeated until it has enough requests, and the median needs the fewest.
+        terminal.run(search.strip().replace("p99<", "p50<") + " || [ $? = 1 ]")
         assert "by load" in (terminal.folder / "capacity.html").read_text()
         reports = terminal.run(page.next("--rounds").text.replace("--duration 5", "--duration 0.3"))
         assert "range before" in reports
