@@ -70,13 +70,16 @@ def _run(program: str, words: list[str]) -> NoReturn:
         at = words.index("--")
         dev.AGENT_FLAGS.set(tuple(words[at + 1 :]))
         del words[at:]
-    from kvnode.cli.loader import one_command
+    from kvnode.process.imports import quick_imports
 
-    app = one_command(words)
-    if app is None:
-        from kvnode.cli import app as commands
+    with quick_imports():
+        from kvnode.cli.loader import one_command
 
-        app = commands.app
+        app = one_command(words)
+        if app is None:
+            from kvnode.cli import app as commands
+
+            app = commands.app
     app(words, prog_name="kvnode")
     sys.exit(0)
 
