@@ -5,8 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Sequence
 from contextvars import ContextVar
 from enum import StrEnum
 from typing import Annotated, Any, NoReturn
@@ -121,40 +120,3 @@ def confirm(output: Output, done: str, **facts: object) -> None:
         emit_json({"success": True, **facts})
     else:
         emit_text(done + "\n")
-
-
-@contextmanager
-def progress(
-    what: str, total: int | None, *, in_bytes: bool = False, then: str = ""
-) -> Iterator[Callable[[int], None]]:
-    """Show a progress bar if stderr is a terminal. Yield a function that advances it.
-
-    ``then`` names work of unknown length that follows. It replaces the full bar, and shows the elapsed time.
-    """
-    if not sys.stderr.isatty():
-        yield lambda _count: None
-        return
-    from rich import progress as rich
-    from rich.console import Console
-
-    figures = (
-        (rich.DownloadColumn(), rich.TransferSpeedColumn())
-        if in_bytes
-        else (rich.MofNCompleteColumn(), rich.TimeRemainingColumn())
-    )
-    columns = (rich.TextColumn(what), rich.BarColumn(), *figures)
-    with rich.Progress(*columns, console=Console(stderr=True), transient=True) as bar:
-        task = bar.add_task(what, total=total)
-
-        def advance(count: int) -> None:
-            bar.advance(task, count)
-            if then and bar.finished:
-                bar.columns = (
-                    rich.SpinnerColumn(),
-                    rich.TextColumn(then),
-                    rich.TimeElapsedColumn(),
-                )
-                bar.update(task, visible=False)
-                bar.add_task(then, total=None)
-
-        yield advance

@@ -13,7 +13,8 @@ from typing import Any, Final, NamedTuple
 from kvnode.cli.cluster.clients import fetch
 from kvnode.cli.concurrency import map_concurrently
 from kvnode.cli.connection import ClusterAccess
-from kvnode.cli.output import fail, print_message, progress
+from kvnode.cli.output import fail, print_message
+from kvnode.cli.progress import progress
 from kvnode.client import KvnodeClient
 from kvnode.client.results import expecting, parse_boolean
 from kvnode.client.routes import path_segment

@@ -14,6 +14,7 @@ from kvnode.cli.archives.archive_folder import is_source_name
 from kvnode.cli.archives.object_store import SCHEME, Archives
 from kvnode.cli.inputs import open_seekable
 from kvnode.cli.output import fail, print_message
+from kvnode.cli.progress import progress
 from kvnode.errors import BadArchive
 
 TRANSFER_S: Final = 600.0
@@ -72,7 +73,9 @@ def open_archive(
         require_temporary_directory(code=code)
         with tempfile.TemporaryFile() as plain:
             try:
-                encryption.decrypt(archive, plain, keys.identities)
+                identities = keys.identities  # they may be typed on the terminal
+                with progress("decrypting"):
+                    encryption.decrypt(archive, plain, identities)
             except BadArchive as error:
                 fail(f"{shown}: {error}", code=code)
             except OSError as error:

@@ -14,6 +14,7 @@ from kvnode.cli.keys.moments import call_on_history, moment
 from kvnode.cli.keys.plans import diff_lines, print_changes, print_omissions
 from kvnode.cli.keys.sources import Location, OtherCredentials, read_location
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, print_message
+from kvnode.cli.progress import progress
 from kvnode.cli.streams import report
 from kvnode.client import compare
 from kvnode.errors import KvnodeError
@@ -71,7 +72,8 @@ def diff(
         raise typer.Exit(2) from error
     except typer.Exit as error:  # 1 would mean that the sources differ
         raise typer.Exit(2) from error
-    plan = compare(replace(sources[0], prefix=""), sources[1])
+    with progress("comparing"):
+        plan = compare(replace(sources[0], prefix=""), sources[1])
     print_changes(plan, output)
     print_omissions(plan, "cannot compare")
     print_message(f"{counted_keys(len(plan.changes))} different, {plan.unchanged} equal")

@@ -60,6 +60,7 @@ from kvnode.cli.output import (
     finish,
     print_message,
 )
+from kvnode.cli.progress import progress
 from kvnode.cli.watching.prefixes import narrow_to_folder, relative_items, resolve_prefix
 from kvnode.client import Applied, KvnodeClient, KVPair, Plan, Source
 from kvnode.client.client import Consistency
@@ -158,15 +159,10 @@ def export(
         items = relative_items(folder, pairs)
         if not items:
             fail(f"no keys under {prefix!r}")
-        emit(
-            write(
-                items,
-                form,
-                name=prefix.strip("/").rpartition("/")[2],
-                typed=typed,
-                lists=not no_lists,
-            )
-        )
+        name = prefix.strip("/").rpartition("/")[2]
+        with progress("converting"):
+            content = write(items, form, name=name, typed=typed, lists=not no_lists)
+        emit(content)
     except ValueError as error:
         fail(str(error))
     for warning in export_warnings(items, form):
@@ -343,8 +339,7 @@ def import_(
         keys = replace(keys, prefix=location.prefix)  # --exclude may use the names in the source
         if prune and not whole_store:
             _check_pruning(list(keys.pairs), prefix, origin)
-        plan = cluster.call(lambda kv: kv.plan(keys, prefix, prune=prune, exclude=exclude or ()))
-        _warn_of_unmatched(plan)
+        plan = _plan(cluster, keys, prefix, prune=prune, exclude=exclude or ())
         _check_names(key for key, _, new in plan.changes if new)
         _check_sizes(cluster, {key: len(new.value) for key, _, new in plan.changes if new})
         _check_ttls(cluster, plan, is_saved=bool(out))
@@ -428,8 +423,7 @@ def store(
         # Without a prefix, the keys' own folder saves reading the whole store.
         folder = "" if prefix or exclude else common_folder(names)
         keys, target = file_source(items, folder), prefix + folder
-        plan = cluster.call(lambda kv: kv.plan(keys, target, prune=prune, exclude=exclude))
-        _warn_of_unmatched(plan)
+        plan = _plan(cluster, keys, target, prune=prune, exclude=exclude)
         if prune:
             _warn_of_hidden_keys(cluster, prefix)
         if origin:
@@ -473,9 +467,15 @@ def _preview(
     print_saved(saved, plan, output, values=values)
 
 
-def _warn_of_unmatched(plan: Plan) -> None:
+def _plan(
+    cluster: ClusterAccess, keys: Source, prefix: str, *, prune: bool, exclude: Sequence[str]
+) -> Plan:
+    """Plan an import, and warn of exclusions that have no effect."""
+    with progress("comparing"):
+        plan = cluster.call(lambda kv: kv.plan(keys, prefix, prune=prune, exclude=exclude))
     for name in plan.basis.unmatched if plan.basis else ():
         warn(f"--exclude {name} matches no key")
+    return plan
 
 
 def _check_pruning(names: Sequence[str], prefix: str, origin: str) -> None:

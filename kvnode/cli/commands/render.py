@@ -17,6 +17,7 @@ from kvnode.cli.children.reload_command import ReloadCommand
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.inputs import path, reason
 from kvnode.cli.output import emit, fail, print_message
+from kvnode.cli.progress import progress
 from kvnode.cli.watching.key_watcher import KeyWatcher, exit_on_sigterm
 
 _NOT_REPLACEABLE: Final = frozenset({errno.EBUSY, errno.EROFS, errno.EACCES})
@@ -71,7 +72,8 @@ async def _render(
             watcher.wake_on_sighup()
         while True:
             try:
-                text = await render_template(template, watcher)
+                with progress("rendering"):
+                    text = await render_template(template, watcher)
                 if not output:
                     emit(text.encode())
                 elif replace(path(output), text.encode()):

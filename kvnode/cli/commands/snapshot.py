@@ -42,8 +42,8 @@ from kvnode.cli.output import (
     emit_table,
     fail,
     print_message,
-    progress,
 )
+from kvnode.cli.progress import progress
 from kvnode.cli.streams import stop_output
 from kvnode.client.results import RestoreReport, Skipped
 from kvnode.errors import BadArchive, BadRequest, KvnodeError
@@ -214,7 +214,7 @@ def _download(
     cluster: ClusterAccess, file: IO[bytes], *, stale: bool, secrets: bool, timeout: float
 ) -> None:
     """Write the cluster's archive to a file, and rewind the file."""
-    with progress("saving", None, in_bytes=True) as advance:
+    with progress("saving", in_bytes=True) as advance:
 
         def sink(piece: bytes) -> None:
             file.write(piece)
@@ -307,7 +307,8 @@ def verify(
 def _try_restore(archive: IO[bytes], timeout: float) -> None:
     from kvnode.cli.children.trial_restore import try_restore
 
-    count = try_restore(archive, timeout)
+    with progress("restoring"):
+        count = try_restore(archive, timeout)
     print_message(f"Restored into a temporary cluster: all {count} keys match")
 
 
@@ -475,7 +476,8 @@ def _document(found: ArchiveSummary) -> dict[str, object]:
 
 def _summarize_or_exit(archive: IO[bytes], file: str) -> ArchiveSummary:
     try:
-        return summarize_archive(archive)
+        with progress("verifying"):
+            return summarize_archive(archive)
     except BadArchive as error:
         shown = "standard input" if file == "-" else file
         fail(f"{shown}: {error}")

@@ -15,6 +15,7 @@ from kvnode.cli.inputs import path, reason
 from kvnode.cli.keys.effects import DryRun, ShowValues
 from kvnode.cli.keys.file_items import folder_items
 from kvnode.cli.output import Output, OutputOption, fail, print_message
+from kvnode.cli.progress import progress
 from kvnode.cli.watching.key_watcher import KeyWatcher, exit_on_sigterm
 from kvnode.formats.folders import file_names, write_folder
 
@@ -88,11 +89,14 @@ async def _mirror(cluster: ClusterAccess, prefix: str, folder: Path, *, once: bo
             watcher.wake_on_sighup()
         while True:
             try:
-                items = await watcher.items(prefix, prefer_folder=True)
+                with progress("reading"):
+                    items = await watcher.items(prefix, prefer_folder=True)
                 if once and not items:
                     fail(f"no keys under {prefix!r}")
-                files = file_names(items)
-                if write_folder(folder, files):
+                with progress("writing files"):
+                    files = file_names(items)
+                    has_changed = write_folder(folder, files)
+                if has_changed:
                     print_message(f"{folder} has changed: {len(files)} files")
             except (ValueError, OSError) as error:
                 if once:

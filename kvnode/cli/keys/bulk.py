@@ -8,7 +8,8 @@ from typing import Final, NamedTuple
 
 from kvnode.cli.keys.effects import Effect, effect_of, index_of, undoable_writes
 from kvnode.cli.keys.undo_hint import common_folder, print_undo_hint
-from kvnode.cli.output import print_message, progress
+from kvnode.cli.output import print_message
+from kvnode.cli.progress import progress
 from kvnode.cli.streams import is_outcome_unknown
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
@@ -45,7 +46,8 @@ async def read_all(kv: KvnodeClient, prefix: str, mode: Consistency) -> Sequence
         )
 
     try:
-        return parse_pairs((await read()).items)
+        with progress("reading"):
+            return parse_pairs((await read()).items)
     except BadRequest as error:
         if error.reason != Reason.LIST_TOO_LARGE:
             raise

@@ -11,6 +11,7 @@ from typing import Final
 from kvnode.cli.hints import warn
 from kvnode.cli.inputs import argument_bytes, file_bytes, path, reason
 from kvnode.cli.output import fail, print_message
+from kvnode.cli.progress import progress
 from kvnode.formats import FileFormat, Item, read
 from kvnode.formats.folders import read_folder
 from kvnode.formats.inputs import check_scopes
@@ -59,7 +60,8 @@ def _parsed(
 ) -> Sequence[Item]:
     warnings: dict[str, None] = {}
     try:
-        items = read(content, name, form, replace(options, warn=warnings.setdefault))
+        with progress("parsing"):
+            items = read(content, name, form, replace(options, warn=warnings.setdefault))
     except ValueError as error:
         fail(f"{name}: {error}" if name else f"not a valid export: {error}", code=2)
     for warning in list(warnings)[:_WARNINGS_MAX]:
@@ -72,6 +74,7 @@ def _parsed(
 def folder_items(folder: Path) -> Sequence[Item]:
     """Return the files in a directory as keys, or exit with 2."""
     try:
-        return read_folder(folder)
+        with progress("reading files"):
+            return read_folder(folder)
     except (ValueError, OSError) as error:
         fail(reason(error), code=2)

@@ -19,7 +19,8 @@ from kvnode.cli.keys.effects import undoable_writes
 from kvnode.cli.keys.line_diff import unified_lines
 from kvnode.cli.keys.missing_slash import describe_neighbor
 from kvnode.cli.keys.undo_hint import print_undo_hint, undo_command, undo_of
-from kvnode.cli.output import Output, emit_json, emit_lines, fail, print_message, progress
+from kvnode.cli.output import Output, emit_json, emit_lines, fail, print_message
+from kvnode.cli.progress import progress
 from kvnode.cli.streams import one_line
 from kvnode.client import Applied, KVPair, Plan
 from kvnode.client.differences import CHANGED_AGAIN, EXPIRED, OnConflict

@@ -20,6 +20,7 @@ from kvnode.cli.inputs import argument_text, path
 from kvnode.cli.keys.file_items import read_inputs
 from kvnode.cli.keys.moments import call_on_history, parse_moment, read_moment
 from kvnode.cli.output import fail
+from kvnode.cli.progress import progress
 from kvnode.client import ClientTls, KVPair, Source
 from kvnode.errors import BadArchive, PermissionDenied
 from kvnode.formats import Item
@@ -157,7 +158,8 @@ def _read(
     if location.is_cluster:
         cluster = other.cluster(origin, cluster.timeout_s)
     if location.is_cluster or not origin:
-        return call_on_history(cluster, prefix, lambda kv: kv.source(prefix, as_of=as_of))
+        with progress("reading"):
+            return call_on_history(cluster, prefix, lambda kv: kv.source(prefix, as_of=as_of))
     if as_of is not None:
         fail(f"{origin} has no history; remove the @ and the time after the prefix", code=2)
     if origin.startswith("s3://") or _is_archive(origin[1:]):
@@ -197,7 +199,7 @@ def read_archive(name: str, prefix: str, keys: IdentityFiles) -> Source:
     """Read a prefix out of a snapshot archive in a file, on stdin or in S3, or exit with 2."""
     from kvnode.backup.archive.keys import read_source
 
-    with _archive_or_exit(name, keys) as archive:
+    with _archive_or_exit(name, keys) as archive, progress("reading"):
         return read_source(archive, prefix)
 
 
