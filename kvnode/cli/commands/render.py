@@ -69,7 +69,7 @@ async def _render(
         aclosing(KeyWatcher(kv, lasting=watch)) as watcher,
     ):
         if watch:
-            watcher.wake_on_sighup()
+            watcher.handle_signals()
         while True:
             try:
                 with progress("rendering"):

@@ -86,7 +86,7 @@ async def _mirror(cluster: ClusterAccess, prefix: str, folder: Path, *, once: bo
         aclosing(KeyWatcher(kv, lasting=not once)) as watcher,
     ):
         if not once:
-            watcher.wake_on_sighup()
+            watcher.handle_signals()
         while True:
             try:
                 with progress("reading"):

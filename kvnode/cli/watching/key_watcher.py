@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import resource
 import signal
 import sys
 import time
@@ -31,11 +32,21 @@ SETTLE_S: Final = 0.5
 """Changes within this time of each other are coalesced."""
 SETTLE_MAX_S: Final = 5.0
 """The longest time for which a burst of changes can delay the notification."""
+_SPARE_FILES: Final = 100
 
 
 def exit_on_sigterm() -> None:
     """Exit with 0 on SIGTERM. Without a handler, PID 1 of a container ignores the signal."""
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(0))
+
+
+def _allow_open_files(count: int) -> None:
+    """Raise the soft limit only if necessary, because child processes inherit it."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft != resource.RLIM_INFINITY and soft < count:
+        highest = count if hard == resource.RLIM_INFINITY else min(count, hard)
+        with suppress(OSError, ValueError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (highest, hard))
 
 
 class _State(NamedTuple):
@@ -121,9 +132,15 @@ class KeyWatcher:
         """Whether any target has been read, and is therefore watched."""
         return bool(self._known)
 
-    def wake_on_sighup(self) -> None:
-        """Make SIGHUP count as a change, instead of terminating the process."""
-        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._hangup.set)
+    def handle_signals(self) -> None:
+        """Make SIGHUP count as a change, and exit with 0 on SIGTERM.
+
+        The event loop handles SIGTERM, because an exit in the middle of its work can lose the wakeup of one
+        of the many queries, for which the shutdown would then wait forever.
+        """
+        loop = asyncio.get_running_loop()
+        loop.add_signal_handler(signal.SIGHUP, self._hangup.set)
+        loop.add_signal_handler(signal.SIGTERM, sys.exit, 0)
 
     async def read(self, target: Target) -> Sequence[Any]:
         """Return the cached results, reading them first if necessary.
@@ -155,6 +172,7 @@ class KeyWatcher:
         A burst of changes is coalesced. Errors are retried indefinitely.
         """
         self._is_watching = True
+        _allow_open_files(len(self._known) + _SPARE_FILES)
         for target in self._known.keys() - self._followers.keys():
             self._followers[target] = asyncio.create_task(self._follow(target))
         async with running(self._settled(), self._hangup.wait()) as waits:

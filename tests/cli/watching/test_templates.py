@@ -56,7 +56,7 @@ async def test_service_changes_and_sighup_wake_the_watcher(
             await kv.update_check("service:tpl")
             while await render_template(template, watcher) != "a:80/1/0":
                 await watcher.changed()
-            watcher.wake_on_sighup()
+            watcher.handle_signals()
             signal.raise_signal(signal.SIGHUP)
             await watcher.changed()
         finally:
