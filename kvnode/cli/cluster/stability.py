@@ -32,7 +32,7 @@ class Stabilities:
 
     def __init__(self, items: Iterable[dict[str, Any]] = ()) -> None:
         self._services: defaultdict[str, dict[tuple[str, str], Stability]] = defaultdict(dict)
-        self.statuses: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        self.statuses: dict[str, Counter[str]] = defaultdict(Counter)
         """The number of each service's instances by status. Empty if the server does not report it."""
         for item in items:
             if "Status" in item:

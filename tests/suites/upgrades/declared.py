@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import Any, get_args, get_type_hints
 
 import yaml
 from typer.main import get_command
@@ -81,6 +81,7 @@ def commands() -> Iterator[str]:
     def walk(command: Any, name: str) -> Iterator[str]:
         yield name
         position = 0
+        hints = get_type_hints(inspect.unwrap(command.callback)) if command.callback else {}
         for parameter in command.params:
             if parameter.param_type_name == "argument":
                 position += 1
@@ -90,8 +91,10 @@ def commands() -> Iterator[str]:
             for spelling in (*parameter.opts, *parameter.secondary_opts):
                 shown = f"{spelling} VALUE" if takes_value else spelling
                 yield from _parameter_lines(name, shown, parameter.required)
-            for choice in getattr(getattr(parameter, "type", None), "choices", ()):
-                yield f"{name} {parameter.opts[0]} may be {getattr(choice, 'value', choice)}"
+            hint = hints.get(parameter.name)
+            for kind in (hint, *get_args(hint)):
+                if isinstance(kind, enum.EnumType):
+                    yield from (f"{name} {parameter.opts[0]} may be {each.value}" for each in kind)
         for word, part in getattr(command, "commands", {}).items():
             yield from walk(part, f"{name} {word}")
 
