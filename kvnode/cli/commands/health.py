@@ -10,7 +10,6 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from kvnode.catalog.check_kinds import PROBED_TYPES
 from kvnode.cli.cluster.stability import COLUMNS, Stabilities, read_stability
 from kvnode.cli.concurrency import map_concurrently
 from kvnode.cli.connection import ClusterAccess, Stale
@@ -149,6 +148,8 @@ def _reasons(instance: ServiceInstance) -> list[str]:
 
 def _without_output(check: HealthCheck) -> str:
     """Describe a failing check that has neither output nor notes."""
+    from kvnode.catalog.check_kinds import PROBED_TYPES  # slow to import
+
     if check.type in PROBED_TYPES:  # a failed probe always has output
         return "no result yet"
     if check.status != "critical" or check.create_index != check.modify_index:
