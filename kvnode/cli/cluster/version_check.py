@@ -14,9 +14,8 @@ from typing import NamedTuple
 
 from kvnode import __version__
 from kvnode.agent.startup.preflight import value_problems
-from kvnode.cli.connection import request_object
+from kvnode.cli.connection import ClusterAccess, request_object
 from kvnode.cli.streams import print_message
-from kvnode.client import KvnodeClient
 from kvnode.config import SETTINGS, SettingError, load
 from kvnode.config.invocation import Invocation
 from kvnode.config.loading import load_with_errors
@@ -102,12 +101,12 @@ def settings_problem(directory: Path) -> str:
     return "\n".join([f"kvnode {__version__} would not start with these settings:", *certain])
 
 
-async def data_problem(kv: KvnodeClient) -> str:
+def data_problem(cluster: ClusterAccess) -> str:
     """Return the reason why this image cannot open the cluster's data, or an empty string."""
     try:
-        level = (await request_object(kv, "/upgrade"))["level"]
+        level = cluster.call(lambda kv: request_object(kv, "/upgrade"))["level"]
     except KvnodeError as error:
-        # A rollback or an upgrade may be what repairs the cluster.
+        # A rollback or an upgrade may be what repairs the cluster, or creates the client's certificate.
         print_message(f"the cluster's feature level is unknown, so it was not checked: {error}")
         return ""
     if level <= LEVEL:

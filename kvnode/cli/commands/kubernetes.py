@@ -279,7 +279,7 @@ def check_version(
     """
     from kvnode.cli.cluster.version_check import data_problem, settings_problem
 
-    if problem := settings_problem(directory) or cluster.call(data_problem):
+    if problem := settings_problem(directory) or data_problem(cluster):
         fail(
             f"{problem}\nNo pod was changed. "
             "If Helm now reports pending-rollback, roll back to the newer revision."

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
 import subprocess
@@ -85,10 +86,19 @@ def test_image_that_is_older_than_the_chart_is_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("level", "is_rejected"), [(LEVEL, False), (LEVEL + 1, True)])
-async def test_data_of_a_later_level_is_rejected(level: int, is_rejected: bool) -> None:
+def test_data_of_a_later_level_is_rejected(level: int, is_rejected: bool) -> None:
     kv = mock.AsyncMock()
     kv.requester.request.return_value.body = b'{"level": %d}' % level
-    assert ("cannot open the data" in await data_problem(kv)) is is_rejected
+    cluster = mock.Mock(call=lambda call: asyncio.run(call(kv)))
+    assert ("cannot open the data" in data_problem(cluster)) is is_rejected
+
+
+def test_upgrade_that_creates_the_certificate_passes(tmp_path: Path) -> None:
+    missing = str(tmp_path / "ca.crt")
+    variables = {"CONSUL_CACERT": missing, "CONSUL_HTTP_SSL": "true"}
+    code, output = check(tmp_path, {"tls": {"enabled": True}}, **variables)
+    assert code == 0
+    assert f"not checked: {missing}" in output
 
 
 @pytest.mark.parametrize(
