@@ -11,10 +11,10 @@ from kvnode.bench.plan import Operation
 from kvnode.errors import BadRequest
 from kvnode.net.documents.usage import ClusterUsageJson
 
-_MONITORING: Final = (
-    "/health/", "/pods", "/metrics", "/usage/", "/v1/status/", "/v1/agent/metrics", "/v1/agent/self",
-)  # fmt: skip
-"""The reads of a client with such a main request are probes, and not an application's load."""
+_PROBES: Final = ("/health/", "/v1/status/")
+_REPORTS: Final = ("/pods", "/metrics", "/usage/", "/v1/agent/metrics", "/v1/agent/self")
+_MONITOR_RATE_MAX: Final = 2.0
+"""One large report outweighs many reads, so it can also be the main request of an application's host."""
 _READS: Final = {
     "GET /v1/health/": Operation.HEALTH,
     "GET /v1/catalog/": Operation.HEALTH,
@@ -56,7 +56,7 @@ class PresentLoad:
                     f"--mix current: the present load includes a benchmark ({request}); "
                     "wait 20 s after its end"
                 )
-            if not path.startswith(_MONITORING):
+            if not _is_monitor(path, load["ReadsPerSecond"]):
                 rates[_operation(request, _READS, Operation.GET)] += load["ReadsPerSecond"]
             rates[_operation(request, _WRITES, Operation.PUT)] += load["WritesPerSecond"]
             watchers += load["Watchers"]
@@ -79,6 +79,11 @@ class PresentLoad:
             "watchers": self.watchers,
             "complete": self.is_complete,
         }
+
+
+def _is_monitor(path: str, reads_per_second: float) -> bool:
+    is_rare = reads_per_second <= _MONITOR_RATE_MAX
+    return path.startswith(_PROBES) or (is_rare and path.startswith(_REPORTS))
 
 
 def _operation(request: str, routes: dict[str, Operation], default: Operation) -> Operation:

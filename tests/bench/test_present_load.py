@@ -31,6 +31,12 @@ def test_mix_follows_the_main_requests_and_omits_probes():
     assert load.document() == {"per_second": 30, "watchers": 8, "complete": True}
 
 
+def test_scrape_does_not_hide_the_reads_of_an_application_on_the_same_host():
+    load = present(("GET /metrics", 9.5, 0.5), ("GET /metrics", 0.5, 0))
+    assert load.mix() == {Operation.GET: 95, Operation.PUT: 5}
+    assert load.document()["per_second"] == 10
+
+
 def test_idle_cluster_has_no_mix():
     assert present(("GET /v1/kv/a", 0.2, 0)).mix() == {}
 
