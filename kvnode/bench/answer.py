@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from kvnode.bench.lateness import is_starved
 from kvnode.bench.limits import coverage
-from kvnode.bench.thresholds import REQUESTS_MIN, missed_rate, sent, unsuccessful
+from kvnode.bench.thresholds import REQUESTS_MIN, missed_rate, outage_s, sent, unsuccessful
 from kvnode.bench.verdict import State, Verdict
 from kvnode.bench.verdicts import verdicts
 
@@ -35,6 +35,8 @@ def answer(run: Mapping[str, Any]) -> Verdict:
         for (subject, state), text in _RESERVATIONS.items()
         if subject in judged and judged[subject].state == state
     ]
+    if judged["verification"].state == "unknown" and judged["verification"].is_fatal:
+        sentences.append("The verification was inconclusive.")
     subjects = [
         "capacity",
         "requests",
@@ -43,6 +45,7 @@ def answer(run: Mapping[str, Any]) -> Verdict:
         *["verification"] * ("verified" in run),
     ]
     states = [judged[subject].state for subject in subjects if subject in judged]
+    states += ["warning"] if outage_s(run) else []
     state = min(states, key=_SEVERITY.index, default=_SEVERITY[-1])
     details = [f"The mix was {_mix(run)}.", coverage(run)]
     if present and present["watchers"]:
@@ -106,4 +109,6 @@ def _measurement(run: Mapping[str, Any]) -> str:
             break
     if failures := unsuccessful(run):
         text += f", with {failures:,} unsuccessful"
+    if stalled_s := outage_s(run):
+        text += f", but no request succeeded for {stalled_s} s"
     return text

@@ -54,11 +54,9 @@ def coverage(run: _Run) -> str:
         return ""
     if any(verdict for subject, verdict in limits(run).items() if subject != "build"):
         return ""
-    servers = [each for each in strained["servers"] if each["cpu"] is not None]
-    if not servers:
-        return (
-            "The nodes' cores were not measured, which needs agent:read and this version of kvnode."
-        )
+    servers = strained["servers"]
+    if not servers or any(each["cpu"] is None for each in servers):
+        return "Not all cores were measured, which needs agent:read and this version of kvnode."
     if len(servers) < (members := servers[0]["members"]):
         return f"Only {len(servers)} of {members} nodes were measured; list all in --http-addr."
     advice = "" if strained["settings"]["rate"] else " More --connections may raise the rate."

@@ -151,8 +151,8 @@ def test_build_that_is_not_compiled_is_named():
     ("server", "nodes", "statement"),
     [
         ("Consul 1.8.7", [], ""),
-        ("kvnode 1", [], "The nodes' cores were not measured"),
-        ("kvnode 1", [{"cpu": None, "cpu_wait": None}], "The nodes' cores were not measured"),
+        ("kvnode 1", [], "Not all cores were measured"),
+        ("kvnode 1", [{"cpu": None, "cpu_wait": None}, {}, {}], "Not all cores were measured"),
         ("kvnode 1", [{}], "Only 1 of 3 nodes"),
         ("kvnode 1", [{}] * 3, "No core or disk was saturated"),
     ],

@@ -141,6 +141,7 @@ async def test_overlapping_runs_are_inconclusive(mix):
         verdict = run.verdicts["verification"]
         assert (verdict.state, verdict.is_fatal) == ("unknown", True)
         assert "another run" in verdict.text
+        assert run.answer.text.endswith("The verification was inconclusive.")
     assert not store.data
 
 
@@ -396,6 +397,17 @@ async def test_outage_misses_the_thresholds_of_a_run_without_a_rate(stall_s, thr
         at(0.5 + stall_s, pause.set)
         trial = experiment(url, thresholds=thresholds, rate=0, connections=2, duration_s=3.001)
         assert states(await finish(trial))["thresholds"] == state
+
+
+@pytest.mark.parametrize(("stall_s", "state"), [(0, "passed"), (2, "warning")])
+async def test_answer_names_an_outage_that_its_percentile_hides(stall_s, state):
+    async with fake_store() as (store, url):
+        pause = asyncio.Event()
+        at(0.5, lambda: setattr(store, "pause", pause))
+        at(0.5 + stall_s, pause.set)
+        run = await finish(experiment(url, rate=0, connections=2, duration_s=3.001))
+    assert run.answer.state == state
+    assert ("but no request succeeded for 1 s" in run.answer.text) == bool(stall_s)
 
 
 def delay_one_request(store, after_s):
