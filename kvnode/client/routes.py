@@ -96,11 +96,17 @@ def base_url(address: str) -> URL:
     text = trim(address)
     try:
         url = URL(text if "://" in text else f"http://{text}")
-    except ValueError as error:
-        raise BadRequest(f"{address!r}: not an address") from error
+    except ValueError:
+        raise _malformed(address) from None  # the cause may quote a part of the password
     if url.scheme not in ("http", "https") or not url.host or re.search(r"\s", url.host):
-        raise BadRequest(f"{address!r}: not an address such as http://localhost:8500")
+        raise _malformed(address)
     return url.with_path(_ROUTE_SUFFIX.sub("", url.raw_path.rstrip("/")), encoded=True)
+
+
+def _malformed(address: str) -> BadRequest:
+    _, at, host = address.rpartition("@")
+    advice = "; percent-encode special characters in its password" if at else ""
+    return BadRequest(f"{at + host!r}: not an address such as http://localhost:8500{advice}")
 
 
 def address_list(listed: str) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import traceback
 from io import BytesIO
 
 import pytest
@@ -35,6 +36,13 @@ KVNODE = {**CONSUL, "X-Kvnode-Node": "n1"}
 )
 def test_an_address_keeps_its_path(address: str, meant: str) -> None:
     assert str(route_url(base_url(address), "/")) == meant
+
+
+@pytest.mark.parametrize("password", ["s3cr/et", "s3cr#et"])
+def test_malformed_address_is_reported_without_its_password(password: str) -> None:
+    with pytest.raises(BadRequest, match=r"'@h:8500': not an address.*percent-encode") as caught:
+        base_url(f"http://me:{password}@h:8500")
+    assert "s3cr" not in "".join(traceback.format_exception(caught.value))
 
 
 def test_non_utf8_keys_are_percent_encoded() -> None:
