@@ -51,7 +51,7 @@ class PresentLoad:
         for load in (each for address in usage["Addresses"] for each in address["Nodes"]):
             request = load["MainRequest"]
             path = request.partition(" ")[2]
-            if path.startswith(own_names):
+            if path.startswith(own_names) or f"/{NAME_PREFIX}" in path:
                 raise BadRequest(
                     f"--mix current: the present load includes a benchmark ({request}); "
                     "wait 20 s after its end"

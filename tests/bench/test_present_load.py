@@ -49,3 +49,8 @@ def test_silent_member_makes_the_load_incomplete():
 def test_earlier_benchmark_is_not_taken_for_the_present_load(prefix):
     with pytest.raises(BadRequest, match="includes a benchmark"):
         present((f"DELETE /v1/kv/{prefix}*", 900, 900))
+
+
+def test_earlier_benchmark_of_health_queries_is_recognized_too():
+    with pytest.raises(BadRequest, match="includes a benchmark"):
+        present(("GET /v1/health/service/kvnode-bench-1a2b", 900, 0))
