@@ -479,13 +479,22 @@ class AccessControl:
 
     def propose(self, caller: Caller, command: Command, done: Done[Result]) -> None:
         """Replicate an authorized command, and log the objects that it changes."""
-        audit = DECLARATIONS[type(inner := unwrap(command))].audit
-        if audit is not None:
-            accessor, engine = self.accessor(caller.secret), self._replica.store.engine
-            done = self.audit.on_outcome(caller, accessor, audit(inner, engine), engine, done)
-            if isinstance(command, AclWrite):
-                command = with_changes(command, engine, requester(self, caller.secret))
+        done = self.audited(caller, command, done)
+        if isinstance(command, AclWrite):
+            command = self.described(caller, command)
         self._replica.write(command, done)
+
+    def audited(self, caller: Caller, command: Command, done: Done[Result]) -> Done[Result]:
+        """Wrap the callback of a write, so that it logs the objects that the command changes."""
+        audit = DECLARATIONS[type(inner := unwrap(command))].audit
+        if audit is None:
+            return done
+        accessor, engine = self.accessor(caller.secret), self._replica.store.engine
+        return self.audit.on_outcome(caller, accessor, audit(inner, engine), engine, done)
+
+    def described(self, caller: Caller, command: AclWrite) -> AclWrite:
+        """Attach a command's entries for the record of administrative changes."""
+        return with_changes(command, self._replica.store.engine, requester(self, caller.secret))
 
     def refused(self, caller: Caller, denied: PermissionDenied) -> None:
         """Record a final denial, and write it to the audit log."""

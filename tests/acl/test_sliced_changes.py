@@ -154,13 +154,15 @@ async def test_written_rules_are_parsed_once_and_off_the_event_loop(
     readers = note_readers(monkeypatch)
     body = json.dumps({"Name": "p", "Rules": long_rules(last)}).encode()
     members = acl_requests.decode_body(body, "Policy")
-    writing = acl_crud.AclRows(replica, None).change_after(
-        partial(acl_requests.read_ahead, members),
+    rows = acl_crud.AclRows(replica, None)
+    change = partial(
+        rows.change_in_slices,
         Request("PUT", b"", b"", {}, body, store=lambda: replica.store),
         lambda engine: acl_crud.plan_put(
             None, acl_requests.read_policy(members, engine, "id"), str
         ),
     )
+    writing = rows.change_after(partial(acl_requests.read_ahead, members), change)
     if last == "read":
         await writing
         token = Token("t", "s", grants=Grants(("id",)))

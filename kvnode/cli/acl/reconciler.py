@@ -7,6 +7,7 @@ inherit the owner. Quotas have no description, so they have no owner and are nev
 
 from __future__ import annotations
 
+import asyncio
 import re
 import uuid
 from collections import Counter
@@ -14,6 +15,7 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import groupby, islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvnode.acl.builtin import ANONYMOUS_ID, HIDDEN
@@ -23,6 +25,7 @@ from kvnode.cli.acl.objects import asking_before_lockout, id_of, replacing, warn
 from kvnode.cli.acl.restored import cluster_label, labeled, without_restored
 from kvnode.cli.acl.text import Item
 from kvnode.cli.cluster.quotas import FIELDS, Limits, limits_by_prefix, list_quotas, write_quota
+from kvnode.cli.concurrency import CONCURRENCY
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import print_message
 from kvnode.client import KvnodeClient
@@ -38,6 +41,8 @@ _MARK: Final = re.compile(r" ?\[managed by ([^],]+)(?:, token (\w{8}))?]\Z")
 _NO_OWNER: Final = "acl apply"
 """Marks a token that is matched by its description, so that an unrelated token is never updated."""
 _LINKED_KINDS: Final[tuple[AclKind, ...]] = ("policy", "templated-policy", "role", "auth-method")
+_BATCHED_KINDS: Final = ("policy", "role", "token")
+"""The kinds whose concurrent creations share a log entry. Those of other kinds would conflict."""
 _RESTRICTIONS: Final = ("BindPattern", "Selector")
 _TEXT_FIELDS: Final = {
     name.lower(): name
@@ -209,7 +214,7 @@ class Reconciler:
     async def _predict(
         self, steps: list[_Step], listed: Mapping[AclKind, tuple[Item, ...]]
     ) -> AsyncIterator[ObjectChange]:
-        """Yield the change that ``_write`` would make for each step."""
+        """Yield the change that ``_write_changed`` would make for each step."""
         dry_run = await self._dry_run(listed, trusts_hidden=True)
         for step in steps:
             kind, wanted, existing = step
@@ -234,10 +239,14 @@ class Reconciler:
         # An update stores a secret of which the server has only the hash.
         hashed_only = {each["AccessorID"] for each in tokens if each.get("SecretID") == HIDDEN}
         seen: set[tuple[AclKind, str]] = set()  # the list is outdated for a repeated object
-        for step in steps:
-            kind, wanted, existing = step
+        for group in _groups(steps):
+            kind, wanted, existing = step = group[0]
+            if existing is None:
+                async for change in self._create_all(group):
+                    yield change
+                continue
             is_same = False
-            if dry_run is not None and existing is not None:
+            if dry_run is not None:
                 object_id = id_of(kind, existing)
                 adds_secret = wanted.get("SecretID") and object_id in hashed_only
                 if not adds_secret and (kind, object_id) not in seen:
@@ -247,7 +256,7 @@ class Reconciler:
             if is_same:
                 yield ObjectChange(kind.replace("-", " "), _name(kind, wanted), "unchanged")
             else:
-                yield await self._write(step)
+                yield await self._update(step, existing)
 
     def _index(self, listed: Mapping[AclKind, tuple[Item, ...]]) -> dict[tuple[str, ...], Item]:
         """Index the objects by each key that ``_find`` uses. The newest token with a description wins."""
@@ -335,13 +344,28 @@ class Reconciler:
                 if (is_replaced or is_owned) and (kind, id_of(kind, item)) not in retained:
                     yield kind, item
 
-    async def _write(self, step: _Step) -> ObjectChange:
-        kind, wanted, existing = step
+    async def _create_all(self, steps: list[_Step]) -> AsyncIterator[ObjectChange]:
+        """Create objects concurrently. Each outcome is reported, in order, before an error is raised."""
+        writes = [self._kv.acl_create(step.kind, self._marked(step)) for step in steps]
+        outcomes = await asyncio.gather(*writes, return_exceptions=True)
+        errors = []
+        for (kind, wanted, _), outcome in zip(steps, outcomes, strict=True):
+            word, name = kind.replace("-", " "), _name(kind, wanted)
+            if isinstance(outcome, BaseException):
+                errors.append(outcome)
+                if len(steps) > 1:
+                    print_message(f"{word} {name}: {outcome}")
+            else:
+                is_generated = kind == "token" and not wanted.get("SecretID")
+                yield ObjectChange(
+                    word, name, "created", outcome["SecretID"] if is_generated else ""
+                )
+        if errors:  # an unknown outcome takes precedence
+            raise max(errors, key=lambda error: getattr(error, "took_effect", "") == "unknown")
+
+    async def _update(self, step: _Step, existing: Item) -> ObjectChange:
+        kind, wanted, _ = step
         fields, word, name = self._marked(step), kind.replace("-", " "), _name(kind, wanted)
-        if existing is None:
-            created = await self._kv.acl_create(kind, fields)
-            is_generated = kind == "token" and not wanted.get("SecretID")
-            return ObjectChange(word, name, "created", created["SecretID"] if is_generated else "")
         if kind == "auth-method":  # the list omits the configuration
             existing = await self._kv.acl_get(kind, existing["Name"]) or existing
         updated = await self._asking(
@@ -364,6 +388,17 @@ class Reconciler:
         if not mark:
             return fields
         return fields | {"Description": f"{_description(fields)} [managed by {mark}]".lstrip()}
+
+
+def _groups(steps: list[_Step]) -> Iterator[list[_Step]]:
+    """Yield the steps in order, grouping the creations that can be sent together.
+
+    An update is sent alone, because it may take away the permission for the following steps.
+    """
+    for (kind, is_new), alike in groupby(steps, lambda step: (step.kind, step.existing is None)):
+        size = CONCURRENCY if is_new and kind in _BATCHED_KINDS else 1
+        while group := list(islice(alike, size)):  # each call continues it
+            yield group
 
 
 def _protect_linked_templates(

@@ -17,6 +17,7 @@ from typer.testing import CliRunner, Result
 
 from kvnode.cli.acl.file import read_acl_file
 from kvnode.cli.app import app
+from kvnode.cli.concurrency import CONCURRENCY
 from kvnode.client import SyncKvnodeClient
 from kvnode.errors import PermissionDenied
 from kvnode.tls import authority
@@ -646,3 +647,21 @@ def test_only_changed_objects_are_written(empty_url: str, tmp_path: Path) -> Non
     apply()
     with SyncKvnodeClient(empty_url, token=MANAGEMENT) as client:
         assert client.acl_list("role")[0]["Policies"]
+
+
+@pytest.mark.integration
+def test_failed_creation_is_named_and_its_neighbors_secrets_are_printed(
+    empty_url: str, tmp_path: Path
+) -> None:
+    file = tmp_path / "access.json"
+    tokens: list[Any] = [{"Description": f"t{number}"} for number in range(CONCURRENCY + 1)]
+    tokens[1]["Policies"] = [{"Name": "missing"}]
+    file.write_text(json.dumps({"Tokens": tokens}))
+    done = run(empty_url, MANAGEMENT, "acl", "apply", str(file))
+    assert done.exit_code != 0
+    assert re.search("token t1: .*missing", done.stderr)
+    printed = dict(re.findall(r"SecretID of (\w+): (\S+)", done.stdout))
+    assert list(printed) == [f"t{number}" for number in range(CONCURRENCY) if number != 1]
+    with SyncKvnodeClient(empty_url, token=MANAGEMENT) as client:
+        stored = [each for each in client.acl_list("token") if "managed by" in each["Description"]]
+    assert {each["SecretID"] for each in stored} == set(printed.values())

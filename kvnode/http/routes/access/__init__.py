@@ -6,7 +6,8 @@
 ``login``               login, auth methods and binding rules
 ``login_diagnosis``     explains why logins succeed or fail
 ``oidc``                login through an OpenID Connect provider
-``token_issuer``        builds the token of a login, which ``token_writer`` stores
+``token_issuer``        builds the token of a login
+``batch_writer``        stores concurrently created objects in one log entry
 ``agent_token``         ``/v1/agent/token``
 ======================  ==========================================================
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import time
 import uuid
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from kvnode.acl.builtin import ANONYMOUS_ID, HIDDEN, MANAGEMENT_ID
 from kvnode.acl.errors import acl_not_found
-from kvnode.acl.filtered_store import has_permission
+from kvnode.acl.filtered_store import has_permission, require_permissions
 from kvnode.acl.lookup import (
     MANAGEMENT,
     READ_ONLY,
@@ -61,7 +61,7 @@ from kvnode.http.routes.access.acl_crud import (
     CHANGING,
     AclChange,
     AclRows,
-    expired_token_rows,
+    SlicedAclPlan,
     new_token,
     plan_put,
     rows_of,
@@ -69,13 +69,15 @@ from kvnode.http.routes.access.acl_crud import (
     with_warning,
     within_limits,
 )
+from kvnode.http.routes.access.batch_writer import Addition, BatchWriter, names_of
 from kvnode.http.routes.access.login import LoginRoutes
 from kvnode.http.routes.access.templated_policies import TemplateRoutes
 from kvnode.http.routes.unsupported import require_acls
 from kvnode.http.unimplemented_options import reject
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.scheduling.steps import Steps
+from kvnode.replica.futures import catch_up
+from kvnode.scheduling.steps import Steps, finish
 from kvnode.store.acl_indexes import IndexedRows
 from kvnode.store.commands.acl import AclPut, read_acl_row
 from kvnode.store.commands.cluster import read_level
@@ -130,6 +132,7 @@ class AclRoutes:
         self._rows = AclRows(replica, access)
         self._replica = replica
         self._access = access or AccessControl(replica, settings)
+        self._additions = BatchWriter(replica, self._access)
         self._login = LoginRoutes(replica, self._access, settings).routes()
         self._node_name = settings.node_name
         self._reset_file = Path(settings.data_dir or ".") / "acl-bootstrap-reset"
@@ -289,7 +292,7 @@ class AclRoutes:
         token = self._access.by_accessor(source, accessor)
         return None if token is None or token.has_expired(self._replica.wall_clock.now()) else token
 
-    def create_token(self, request: Request) -> Read:
+    def create_token(self, request: Request) -> Coroutine[Any, Any, Response]:
         """Create a token. Its secret is in the response."""
         fields = acl_requests.decode_body(request.body, "Token")
         now = self._replica.wall_clock.now()
@@ -308,11 +311,33 @@ class AclRoutes:
 
         def plan(source: IndexedRows) -> AclChange:
             self._check_unused(source, accessor, secret)
-            token = acl_requests.read_token(fields, source, created)
-            expired = expired_token_rows(source, self._replica.wall_clock, accessor)
-            return _plan_token(source, token, secret)._replace(removals=expired)
+            return _plan_token(source, acl_requests.read_token(fields, source, created), secret)
 
-        return self._rows.change(plan)
+        return self._create(request, plan, lambda: names_of(created))
+
+    async def _create(
+        self, request: Request, plan: SlicedAclPlan, names: Callable[[], Collection[str]]
+    ) -> Response:
+        """Store a new object together with concurrent ones. ``names`` is called once it is valid."""
+
+        def build(source: IndexedRows) -> Addition[Response]:
+            require_permissions(request.store(), ACL_WRITE(request, self._replica.store))
+            planned = plan(source)
+            change = planned if isinstance(planned, AclChange) else finish(planned)
+            return Addition(change.puts, names(), change.response_at, request.caller)
+
+        await catch_up(self._replica)
+        response = await self._additions.write(build)
+        assert response is not None, "only a login is withdrawn"
+        return response
+
+    async def _write_named(
+        self, request: Request, plan: SlicedAclPlan, fields: JsonFields, *, is_new: bool
+    ) -> Response:
+        """Create or update a policy or role."""
+        if is_new:
+            return await self._create(request, plan, lambda: [fields.text("Name")])
+        return await self._rows.change_in_slices(request, plan)
 
     def _check_unused(self, source: IndexedRows, accessor: str, secret: str) -> None:
         """Reject an ID that is the accessor or the secret of another token. Accessors are not secret."""
@@ -441,9 +466,10 @@ class AclRoutes:
             change = with_warning(plan_put(existing, policy, policy_json), policy)
             return within_limits(source, existing, policy, change)
 
+        write = partial(self._write_named, request, plan, fields, is_new=is_new)
         if len(request.body) <= _INLINE_POLICY_BYTES_MAX:
-            return self._rows.change_in_slices(request, plan)
-        return self._rows.change_after(partial(acl_requests.read_ahead, fields), request, plan)
+            return write()
+        return self._rows.change_after(partial(acl_requests.read_ahead, fields), write)
 
     def delete_policy(self, request: Request) -> Read:
         """Delete a policy. Tokens and roles that link it lose its rules."""
@@ -495,7 +521,7 @@ class AclRoutes:
             change = plan_put(existing, role, partial(role_json, source))
             return within_limits(source, existing, role, change)
 
-        return self._rows.change_in_slices(request, plan)
+        return self._write_named(request, plan, fields, is_new=is_new)
 
     def delete_role(self, request: Request) -> Read:
         """Delete a role. Tokens that link it lose its permissions."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
 from datetime import datetime
 from functools import partial
 from itertools import chain, islice
@@ -112,7 +112,11 @@ class AclChange(NamedTuple):
 
     def build_response(self, result: Result) -> Response:
         """Build the response to the applied change."""
-        document = self.document(result.index)
+        return self.response_at(result.index)
+
+    def response_at(self, index: int) -> Response:
+        """Build the response to the change, which was applied at ``index``."""
+        document = self.document(index)
         return document if isinstance(document, Response) else json_response(document)
 
 
@@ -265,11 +269,11 @@ class AclRows:
                 if not isinstance(result.value, Refused):
                     return change.build_response(result)
 
-    async def change_after(self, job: Job, request: Request, plan: SlicedAclPlan) -> Response:
-        """Run ``job`` in a thread to do the expensive part of the plan, then call ``change_in_slices``."""
+    async def change_after(self, job: Job, change: Callable[[], Awaitable[Response]]) -> Response:
+        """Run ``job`` in a thread to do the expensive part of a plan, and then make the change."""
         async with self._in_thread:
             await asyncio.to_thread(job)
-        return await self.change_in_slices(request, plan)
+        return await change()
 
     def _while_unchanged(
         self, steps: Steps[AclChange], source: IndexedRows, as_of: int

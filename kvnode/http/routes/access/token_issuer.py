@@ -35,7 +35,7 @@ from kvnode.http.messages import Response, json_response
 from kvnode.http.operations import Request
 from kvnode.http.routes.access import acl_requests
 from kvnode.http.routes.access.acl_crud import new_token
-from kvnode.http.routes.access.token_writer import TokenWriter
+from kvnode.http.routes.access.batch_writer import BatchWriter
 from kvnode.net.api_error import ApiError
 from kvnode.net.documents.acl import TokenJson
 from kvnode.replica.facade import ReplicaFacade
@@ -81,7 +81,7 @@ class TokenIssuer:
         self._access = access
         self._audit = access.audit
         self.authenticator = Authenticator(settings)
-        self._tokens = TokenWriter(replica)
+        self._tokens = BatchWriter(replica)
         self._datacenter = settings.datacenter
 
     async def issue(
@@ -101,7 +101,7 @@ class TokenIssuer:
                     person=identity.person,
                     claims=explanation.recorded_claims(identity),
                 )
-                token = await self._tokens.write(partial(self.grant, blank, login))
+                token = await self._tokens.write_login(partial(self.grant, blank, login))
                 if token is not None:
                     self._audit.logged_in(request.caller, token.row_id, name, identity)
                     return json_response(self._token_json(token, secret))
