@@ -76,6 +76,10 @@ class Rejected(NotNow):
     """The cluster's present state does not allow the request. It had no effect, and is not worth a retry."""
 
 
+class StaleConnection(PeerUnreachable):
+    """A reused connection broke. A new one may work, so this shows no outage."""
+
+
 class ForeignRejection(ForeignResponse, BadRequest):
     """Another server sent an error, a redirect or a web page."""
 
@@ -131,11 +135,11 @@ def not_connected(error: Exception, url: str) -> PeerUnreachable:
     return PeerUnreachable(f"{url}: {why}", took_effect="no", reason=reason)
 
 
-def connection_broke(error: Exception, url: str) -> PeerUnreachable:
+def connection_broke(error: Exception, url: str, *, was_reused: bool = False) -> PeerUnreachable:
     """Return the error for a connection that failed after the request may have been sent."""
     # With TLS 1.3, a server rejects a client certificate after the handshake has ended for the client.
     is_tls = isinstance(error, ssl.SSLError) or isinstance(error.__cause__, ssl.SSLError)
-    return PeerUnreachable(
+    return (StaleConnection if was_reused else PeerUnreachable)(
         f"{url}: the connection broke: {error}",
         took_effect="unknown",
         reason=Reason.TLS_FAILED if is_tls else None,

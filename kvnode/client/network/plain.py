@@ -85,11 +85,12 @@ class PlainPool:
                 async with runtime.timeout(deadline - time.monotonic()):
                     token = await self._login.token(request.url) if self._login else self._token
                     headers = self._headers(request, token)
-                    channel = self._reuse(origin) or await self._connect(request.url, origin)
+                    reused = self._reuse(origin)
+                    channel = reused or await self._connect(request.url, origin)
             except Expired:
                 raise Timeout(f"{origin}: not connected in time", took_effect="no") from None
             channel.deadline, channel.silence_s = deadline, silence_s
-            exchange = _Exchange(channel, origin)
+            exchange = _Exchange(channel, origin, is_reused=channel is reused)
             try:
                 response = await exchange.begin(request._replace(headers=headers), upload)
                 if "Set-Cookie" in response.headers:
@@ -170,8 +171,8 @@ class PlainPool:
 class _Exchange:
     """One request and its response (RFC 9112)."""
 
-    def __init__(self, channel: Channel, origin: str) -> None:
-        self._channel, self._origin = channel, origin
+    def __init__(self, channel: Channel, origin: str, *, is_reused: bool) -> None:
+        self._channel, self._origin, self._is_reused = channel, origin, is_reused
         self.headers: CIMultiDict[str] = CIMultiDict()
         self._left: int | None = 0
         """The unread bytes of the body or its current chunk. None if it ends with the connection."""
@@ -216,8 +217,10 @@ class _Exchange:
             if len(self.headers) > _HEADERS_MAX:
                 raise ValueError("too many headers")
         default = "close" if version == "HTTP/1.0" else ""
-        self._will_close = "close" in self.headers.get("Connection", default).lower()
-        return int(status.lstrip()[:3])
+        code = int(status.lstrip()[:3])
+        # After a server's error, a new connection lets a load balancer choose another node.
+        self._will_close = code >= 500 or "close" in self.headers.get("Connection", default).lower()
+        return code
 
     async def _read(self) -> bytes:
         data, self.unread, channel = self.unread, b"", self._channel
@@ -245,7 +248,7 @@ class _Exchange:
         except OSError as error:
             if _is_from_signal_handler(error):
                 raise
-            raise connection_broke(error, origin) from error
+            raise connection_broke(error, origin, was_reused=self._is_reused) from error
         except ValueError as error:
             raise InvalidHttp(f"{origin}: invalid HTTP response: {error!s:.200}") from error
 

@@ -17,6 +17,7 @@ from kvnode.client.failures import (
     ForeignRejection,
     OutcomeUnknown,
     Rejected,
+    StaleConnection,
     error_from_response,
     reject_foreign_success,
 )
@@ -76,6 +77,8 @@ class Requester:
         """Returns why an embedded node has stopped permanently, which ends all retries."""
         self._idempotent = idempotent
         self._detecting = runtime.OneAtATime()
+        self.paused_until = 0.0
+        """The monotonic time by which all requests that wait for a retry are sent again."""
         self._logs_retries = True
         self._is_plain = False
         self._is_address_unverified = False
@@ -249,20 +252,20 @@ class Requester:
                 raise
             except NotNow as error:
                 self._fail_over(number, only_watches=is_watch and _may_be_delayed(error))
-                unreachable += isinstance(error, PeerUnreachable)
+                unreachable += _shows_outage(error)
                 if method == "GET":
                     error.took_effect = "no"
                 cause = _carry_cause(error, cause)
                 if unreachable >= len(self.bases) and (safe or not outcome_unknown):
                     self._raise_unless_outage(url, error)
+                outcome_unknown = outcome_unknown or error.took_effect == "unknown"
+                if outcome_unknown:
+                    error.took_effect = "unknown"  # regardless of the outcome of this last attempt
                 if not retry or (
                     not (patient and self._patient) and unreachable >= len(self.bases)
                 ):
                     raise
                 pause_s = backoff.next()
-                outcome_unknown = outcome_unknown or error.took_effect == "unknown"
-                if outcome_unknown:
-                    error.took_effect = "unknown"  # regardless of the outcome of this last attempt
                 self._raise_if_node_failed(error)
                 may_retry = (
                     safe
@@ -276,11 +279,15 @@ class Requester:
                 self._log_outage(
                     error, time.monotonic() + pause_s - started, deadline - time.monotonic()
                 )
-                await runtime.sleep(pause_s)
+                await self._pause(pause_s)
                 # aiohttp would treat a timeout of 0 or less as no limit
                 if time.monotonic() >= deadline:
                     raise
                 query = _shorten_wait(first_query, wait_s, time.monotonic() - started)
+
+    async def _pause(self, pause_s: float) -> None:
+        self.paused_until = max(self.paused_until, time.monotonic() + pause_s)
+        await runtime.sleep(pause_s)
 
     def _note_success(self, number: int, reply: Reply) -> None:
         if reply.headers.get("X-Consul-KnownLeader") == "false":
@@ -397,6 +404,10 @@ class _Cause(NamedTuple):
 def is_uninformative(error: NotNow) -> bool:
     """Whether a failure shows only that an address leads to no node, so that any response explains more."""
     return isinstance(error, PeerUnreachable)
+
+
+def _shows_outage(error: NotNow) -> bool:
+    return isinstance(error, PeerUnreachable) and not isinstance(error, StaleConnection)
 
 
 def _carry_cause(error: NotNow, earlier: _Cause | None) -> _Cause | None:
