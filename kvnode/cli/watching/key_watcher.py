@@ -102,7 +102,7 @@ Target = WatchTarget | ServiceTarget
 class KeyWatcher:
     """Watches targets and caches their last state, which stays available while the cluster is unreachable.
 
-    Each target has one blocking query, which lasts until ``aclose``. Reads see their results only after
+    Each target has one blocking query, which lasts while it is watched. Reads see their results only after
     ``changed`` has returned. Between its calls, another thread may read in a ``CancelScope``.
 
     Args:
@@ -116,6 +116,8 @@ class KeyWatcher:
         self._known: dict[Target, _State] = {}
         self._prefixes: dict[str, tuple[WatchTarget, str]] = {}
         """The target and the literal prefix for each prefix as the user gave it. A folder stays a folder."""
+        self._used: set[Target] = set()
+        """The targets that were read since the last ``forget_unused``."""
         self._followers: dict[Target, asyncio.Task[None]] = {}
         self._unreported: dict[Target, _State] = {}
         self._arrival = asyncio.Event()
@@ -148,6 +150,7 @@ class KeyWatcher:
         Raises:
             KvnodeError: The first read failed.
         """
+        self._used.add(target)
         if target not in self._known:
             self._known[target] = await self._retrying(partial(target.fetch, self._kv, None, 0))
         return self._known[target].results
@@ -158,11 +161,9 @@ class KeyWatcher:
             literal = await self._retrying(
                 lambda: resolve_prefix(self._kv, prefix, prefer_folder=prefer_folder)
             )
-            target = WatchTarget(literal, is_prefix=True)
-            await self.read(target)
-            self._prefixes[prefix] = target, literal
+            self._prefixes[prefix] = WatchTarget(literal, is_prefix=True), literal
         target, literal = self._prefixes[prefix]
-        pairs = self._known[target].results
+        pairs = await self.read(target)
         self._prefixes[prefix] = target, narrow_to_folder(literal, pairs)
         return relative_items(literal, pairs)
 
@@ -184,6 +185,15 @@ class KeyWatcher:
         self._known |= self._unreported
         self._unreported.clear()
 
+    async def forget_unused(self) -> None:
+        """Stop watching the targets that were not read since the last call."""
+        unused, self._used = self._known.keys() - self._used, set()
+        await cancel_all([self._followers.pop(each) for each in unused & self._followers.keys()])
+        self._failing -= unused
+        for target in unused:
+            del self._known[target]
+            self._unreported.pop(target, None)
+
     async def aclose(self) -> None:
         """End the blocking queries."""
         await cancel_all(self._followers.values())
@@ -194,7 +204,9 @@ class KeyWatcher:
         with suppress(TimeoutError):
             async with asyncio.timeout(SETTLE_MAX_S):
                 while True:
-                    async with asyncio.timeout(SETTLE_S):
+                    # A query that waits for its retry may have missed its part of a transaction.
+                    resumed_at = max(self._retry_at, self._kv.requester.paused_until)
+                    async with asyncio.timeout(max(0, resumed_at - time.monotonic()) + SETTLE_S):
                         await self._next_arrival()
 
     async def _next_arrival(self) -> None:

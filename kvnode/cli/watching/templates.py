@@ -9,9 +9,11 @@ import os
 import re
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final
+from types import CodeType
+from typing import Any, ClassVar, Final
 
 import jinja2
+from jinja2.bccache import Bucket
 
 from kvnode.cli.watching.key_watcher import KeyWatcher, ServiceTarget, WatchTarget
 from kvnode.client.concurrency import runtime
@@ -23,7 +25,7 @@ _NO_DEFAULT: Final = object()
 
 
 async def render_template(template: Path, watcher: KeyWatcher) -> str:
-    """Render a template. Every key and service that it uses is read, and watched from then on.
+    """Render a template. Every key and service that it uses is read, and then watched instead of others.
 
     Raises:
         ValueError: The template is invalid, or uses a key or variable that does not exist.
@@ -39,9 +41,11 @@ async def render_template(template: Path, watcher: KeyWatcher) -> str:
     )
     # A thread waits for the reads, because in Jinja2's async mode ``sort`` fails after ``map``.
     try:
-        return await runtime.result(call_in_thread(lambda: _render(template, environment)))
+        text = await runtime.result(call_in_thread(lambda: _render(template, environment)))
     finally:
         scope.cancel()
+    await watcher.forget_unused()
+    return text
 
 
 def _render(template: Path, environment: jinja2.Environment) -> str:
@@ -181,6 +185,22 @@ def _reject_function(value: Any) -> Any:
     return value
 
 
+class _Compiled(jinja2.BytecodeCache):
+    """Keeps the code of each template until its source changes. Compiling takes longer than rendering."""
+
+    _latest: ClassVar[dict[tuple[str, str], tuple[str, CodeType | None]]] = {}
+
+    def load_bytecode(self, bucket: Bucket) -> None:
+        checksum, code = self._latest.get(self._key(bucket), ("", None))
+        bucket.code = code if checksum == bucket.checksum else None
+
+    def dump_bytecode(self, bucket: Bucket) -> None:
+        self._latest[self._key(bucket)] = bucket.checksum, bucket.code
+
+    def _key(self, bucket: Bucket) -> tuple[str, str]:
+        return bucket.key, bucket.environment.newline_sequence
+
+
 def _source(template: Path) -> str:
     try:
         return decode_text(template.read_bytes())
@@ -202,6 +222,7 @@ def _environment(template: Path) -> jinja2.Environment:
 
     return _Environment(
         loader=jinja2.FunctionLoader(load),
+        bytecode_cache=_Compiled(),
         undefined=jinja2.StrictUndefined,
         finalize=_reject_function,
         newline_sequence="\r\n" if 2 * source.count("\r\n") > source.count("\n") else "\n",

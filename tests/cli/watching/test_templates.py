@@ -8,11 +8,13 @@ from contextlib import aclosing
 from pathlib import Path
 from unittest import mock
 
+import jinja2
 import pytest
 
 from kvnode.cli.watching import key_watcher
 from kvnode.cli.watching.templates import render_template
 from kvnode.client import KvnodeClient
+from kvnode.scheduling.tasks import cancel_all
 from tests.cli.shared_nodes import Run
 
 
@@ -86,3 +88,47 @@ async def test_template_runs_once_and_a_change_costs_one_query(
             await watcher.changed()
             assert await render_template(template, watcher) == value + "." * 19
             assert sent.call_count == 20 + 20 + changes
+
+
+async def test_change_waits_for_a_query_that_pauses_before_its_retry(
+    cluster_of_one: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(key_watcher, "SETTLE_S", 0)
+    monkeypatch.setattr(key_watcher, "SETTLE_MAX_S", 3600)
+    (template := tmp_path / "a.j2").write_text("{{ key('a', 0) }}{{ key('b', 0) }}")
+    async with (
+        KvnodeClient(cluster_of_one) as kv,
+        aclosing(key_watcher.KeyWatcher(kv, lasting=True)) as watcher,
+    ):
+        assert await render_template(template, watcher) == "00"
+        pause = asyncio.create_task(kv.requester._pause(3600))
+        await kv.put("a", "1")
+        changed = asyncio.create_task(watcher.changed())
+        await watcher._arrival.wait()
+        await kv.put("b", "1")
+        assert not changed.done()
+        await cancel_all([pause, changed])
+
+
+async def test_only_the_current_lookups_are_watched_and_only_an_edit_compiles(
+    cluster_of_one: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(key_watcher, "SETTLE_S", 0.01)
+    (template := tmp_path / "a.j2").write_text("{{ keys(key('release') ~ '/').v }}")
+    async with (
+        KvnodeClient(cluster_of_one) as kv,
+        aclosing(key_watcher.KeyWatcher(kv, lasting=True)) as watcher,
+    ):
+        with mock.patch.object(
+            jinja2.Environment, "compile", autospec=True, side_effect=jinja2.Environment.compile
+        ) as compiled:
+            for number, release in enumerate("abca"):
+                await kv.put(f"{release}/v", str(number))
+                await kv.put("release", release)
+                if number:
+                    await watcher.changed()
+                assert await render_template(template, watcher) == str(number)
+                assert len(watcher._followers) <= 1
+            assert compiled.call_count == 1
+        template.write_text("edited")
+        assert await render_template(template, watcher) == "edited"
