@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable
-from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from kvnode.cli.formatting import at_least
 from kvnode.client import KvnodeClient
 from kvnode.client.catalog_results import ServiceInstance
-from kvnode.errors import KvnodeError
+from kvnode.errors import ForeignResponse, KvnodeError, NotNow
 
 COLUMNS: Final = ("unchanged_for", "changes_10m")
 
@@ -32,12 +31,15 @@ class Stabilities:
 
     def __init__(self, items: Iterable[dict[str, Any]] = ()) -> None:
         self._services: defaultdict[str, dict[tuple[str, str], Stability]] = defaultdict(dict)
-        self.statuses: dict[str, Counter[str]] = defaultdict(Counter)
+        self.statuses: dict[str, Counter[str]] = {}
         """The number of each service's instances by status. Empty if the server does not report it."""
+        counts: defaultdict[str, Counter[str]] = defaultdict(Counter)
         for item in items:
+            name = item["ServiceName"].lower()  # a lookup finds the instances of every spelling
             if "Status" in item:
-                self.statuses[item["ServiceName"]][item["Status"]] += 1
-            instances = self._services[item["ServiceName"].lower()]
+                counts[name][item["Status"]] += 1
+                self.statuses[item["ServiceName"]] = counts[name]
+            instances = self._services[name]
             instances[item["Node"].lower(), item["ServiceID"]] = Stability(
                 item.get("UnchangedSeconds"), item.get("RecentChanges")
             )
@@ -60,11 +62,15 @@ async def read_stability(kv: KvnodeClient, service: str, *, stale: bool) -> Stab
     """Read the instances of one service, or of all if it is empty.
 
     Everything is unknown after an error, such as from a server that lacks the route. The same holds with
-    ``stale``, because the route would wait for a leader.
+    ``stale``, because the route would wait for a leader. A read of all services is the command's first
+    request, and raises an outage, for which the next one would wait again.
     """
     if not stale:
-        with suppress(KvnodeError, ValueError, LookupError, TypeError):
+        try:
             query = [("service", service)] if service else []
             reply = await kv.requester.request("GET", "/v1/health/changes", query, safe=True)
             return Stabilities(reply.json())
+        except (KvnodeError, ValueError, LookupError, TypeError) as error:
+            if not service and isinstance(error, NotNow) and not isinstance(error, ForeignResponse):
+                raise
     return Stabilities()

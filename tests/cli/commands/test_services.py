@@ -17,6 +17,7 @@ from kvnode.cli.commands.health import _without_output
 from kvnode.client import SyncKvnodeClient
 from kvnode.client.catalog_results import HealthCheck
 from kvnode.client.network.requester import Requester
+from kvnode.errors import NotNow
 from tests.cli.shared_nodes import Run
 from tests.support.waiting import block_until
 
@@ -160,7 +161,8 @@ def test_health_of_all_services_takes_one_request(run: Run, cluster_of_one: str)
                 {"Name": "host", "Status": of_node},
                 {"Name": "own", "Status": own, "ServiceID": "SUM"},
             ]
-            entry = {"Node": node, "Address": "192.0.2.1", "Service": {"Service": "sum"}}
+            name = "Sum" if node == "sum1" else "sum"
+            entry = {"Node": node, "Address": "192.0.2.1", "Service": {"Service": name}}
             kv.request("PUT", "/v1/catalog/register", json=entry | {"Checks": checks})
         try:
             with mock.patch.object(
@@ -174,6 +176,12 @@ def test_health_of_all_services_takes_one_request(run: Run, cluster_of_one: str)
     unknown = {"unchanged_s": None, "changes_10m": None}
     assert (sent.call_count, [each | unknown for each in summary]) == (1, one_by_one)
     assert {"service": "sum", "critical": 1, "warning": 1, "passing": 1} | unknown in one_by_one
+
+
+def test_health_waits_for_an_outage_once(run: Run) -> None:
+    with mock.patch.object(Requester, "request", side_effect=NotNow("no leader")) as sent:
+        assert "no leader" in run("health").stderr
+    assert sent.call_count == 1
 
 
 def test_flapping_check_is_visible_while_it_passes(run: Run, cluster_of_one: str) -> None:
