@@ -28,7 +28,7 @@ def answer(run: Mapping[str, Any]) -> Verdict:
         return Verdict("failed", "Your cluster served none of the benchmark's requests.")
     present = run.get("present_load")
     opening = f"Your cluster {_present(present)} now, and" if present else "Your cluster"
-    result = _capacity(run, judged["capacity"]) if "capacity" in run else _measurement(run)
+    result = _capacity(run, judged) if "capacity" in run else _measurement(run)
     sentences = [f"{opening} {result}."]
     sentences += [
         text
@@ -48,9 +48,11 @@ def answer(run: Mapping[str, Any]) -> Verdict:
     states += ["warning"] if outage_s(run) else []
     state = min(states, key=_SEVERITY.index, default=_SEVERITY[-1])
     details = [f"The mix was {_mix(run)}.", coverage(run)]
+    if present and present["per_second"] >= 1:
+        details.append("Your applications' requests may cost more, for example with larger values.")
     if present and present["watchers"]:
         details.append(
-            f"It also has {present['watchers']:,} watchers, which the mix does not copy."
+            f"The cluster also has {present['watchers']:,} watchers, which the mix does not copy."
         )
     return Verdict(state, " ".join(sentences), " ".join(filter(None, details)))
 
@@ -77,15 +79,16 @@ def _added(run: Mapping[str, Any], per_second: float) -> str:
     return f"{_rate(per_second)} {unit}"
 
 
-def _capacity(run: Mapping[str, Any], verdict: Verdict) -> str:
+def _capacity(run: Mapping[str, Any], judged: Mapping[str, Verdict]) -> str:
     capacity = run["capacity"]
     target = " and ".join(
         re.sub(r"([<>]=?)([0-9.]+)", r" \1 \2 ", each).rstrip() for each in capacity["target"]
     )
     if capacity["rate"]:
-        verb = {"passed": "sustains", "warning": "sustains at least"}.get(
-            verdict.state, "may sustain"
-        )
+        state = judged["capacity"].state
+        verb = "sustains" if state in ("passed", "warning") else "may sustain"
+        if state == "warning" or (state == "passed" and {"generator", "machine"} & judged.keys()):
+            verb += " at least"
         return f"{verb} {_added(run, capacity['rate'])} at {target}"
     if capacity["limit"] not in ("cluster", "connections"):
         return f"was not shown to meet {target} at any rate"

@@ -48,17 +48,17 @@ def limits(run: _Run) -> dict[str, Verdict | None]:
 
 
 def coverage(run: _Run) -> str:
-    """State which limits were ruled out or not measured, if the run has a limit and none was found."""
+    """If the run has a limit, state which nodes were not measured, or that none of them was the cause."""
     strained = _strained(run)
     if not strained or "servers" not in run or not (run.get("server") or "").startswith("kvnode"):
-        return ""
-    if any(verdict for subject, verdict in limits(run).items() if subject != "build"):
         return ""
     servers = strained["servers"]
     if not servers or any(each["cpu"] is None for each in servers):
         return "Not all cores were measured, which needs agent:read and this version of kvnode."
     if len(servers) < (members := servers[0]["members"]):
         return f"Only {len(servers)} of {members} nodes were measured; list all in --http-addr."
+    if any(verdict for subject, verdict in limits(run).items() if subject != "build"):
+        return ""
     advice = "" if strained["settings"]["rate"] else " More --connections may raise the rate."
     return f"No core or disk was saturated.{advice}"
 

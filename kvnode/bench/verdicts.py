@@ -153,7 +153,7 @@ def _capacity(run: Mapping[str, Any]) -> Verdict | None:
     if not capacity["rate"]:
         advice = limit or "Relax the target, or start with a lower --rate."
         return Verdict("failed", f"None of the tested rates met {target}.", advice, is_fatal=True)
-    result = f"{capacity['rate']:,g} requests per second at {target}."
+    result = f"{round(capacity['rate'], 1):,g} requests per second at {target}."
     if too_few := undecided(run, [*map(Threshold.parse, capacity["target"])]):
         text = f"Capacity: perhaps {result}"
         return Verdict("unknown", text, f"{limit} {', '.join(too_few)}.".lstrip())

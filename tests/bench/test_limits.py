@@ -141,6 +141,20 @@ def test_search_names_the_limit_of_its_lowest_miss():
     )
 
 
+def test_capacity_on_a_machine_without_free_cores_is_a_lower_limit():
+    capacity = {"rate": 54.6875, "target": ["p99<20ms"], "limit": "cluster", "steps": []}
+    capacity["lowest_miss"] = recorded([STARVED] * 3, other_cores=1.3)
+    run = RunSummary.of("run", recorded(capacity=capacity))
+    assert run.answer.text == "Your cluster sustains at least 54.7 requests/s at p99 < 20 ms."
+    assert "54.7 requests" in run.verdicts["capacity"].text
+
+
+def test_unmeasured_nodes_are_mentioned_beside_a_limit():
+    run = RunSummary.of("run", recorded([SATURATED], rate=0))
+    assert "core" in run.verdicts
+    assert "Only 1 of 3 nodes" in run.answer.detail
+
+
 def test_build_that_is_not_compiled_is_named():
     assert named(recorded([{}, {"compiled": False}, {}])) == {
         "build": "The build of n1 is not compiled."
