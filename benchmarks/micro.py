@@ -39,7 +39,7 @@ from kvnode.store.engine import Engine
 from kvnode.store.store import Store
 from kvnode.transport.codec import decode_message, encode_message
 from kvnode.transport.framing import pack_frame, unpack_frame
-from tests.store.memory import MemoryEngine
+from tests.support.store.memory import MemoryEngine
 
 REPETITIONS = 5
 BATCHES = (1, 32, 256)

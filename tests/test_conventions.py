@@ -384,7 +384,6 @@ def test_every_cited_rule_exists() -> None:
 
 SHARED_TEST_CODE = {
     "tests.support.": "",
-    "tests.store.memory.": "",  # the archives of the releases have it at this path
     "tests.suites.simulation.": "tests/suites/lived_in/",  # a scenario of the simulator
     "tests.suites.simulation.soak.": "tests/soak.py",
     "tests.suites.lived_in.": "tests/suites/benchmarks/test_soak.py",

@@ -1,6 +1,6 @@
 """The interface of the storage engine: an ordered map of bytes with atomic batches.
 
-It is implemented by ``kvnode.disk.rocks.engine`` (RocksDB) and by ``tests.store.memory`` (for tests and
+It is implemented by ``kvnode.disk.rocks.engine`` (RocksDB) and by ``tests.support.store.memory`` (for tests and
 the simulator). The same contract tests run against both.
 """
 

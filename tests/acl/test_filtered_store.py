@@ -20,8 +20,8 @@ from kvnode.store.encoding.records import KV, RELEASE, RETAINED, REVISIONS, TOMB
 from kvnode.store.encoding.retention import retained_key
 from kvnode.store.engine import Rows
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.store.applying import apply
+from tests.support.store.memory import MemoryEngine
 
 LETTERS = (b"\0", b"\1", b"a", b"b", b"\xfe", b"\xff")
 

@@ -17,7 +17,7 @@ from kvnode.http.routes.access.acl_crud import plan_method_removal
 from kvnode.scheduling.steps import finish
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
+from tests.support.store.memory import MemoryEngine
 
 
 def test_lookup_by_name_decodes_only_candidate_rows(

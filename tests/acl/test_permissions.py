@@ -29,10 +29,10 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Service
 from kvnode.store.results import TxnOutcome, TxnRecord
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.acl.client import AclClient
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.store.applying import apply
+from tests.support.store.memory import MemoryEngine
 
 PATH = "/v1/catalog/register"
 RULES = """

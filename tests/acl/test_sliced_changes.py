@@ -31,9 +31,9 @@ from kvnode.http.operations import Request
 from kvnode.http.routes.access import acl_crud, acl_requests
 from kvnode.net.api_error import ApiError
 from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_rows
-from tests.store import memory
 from tests.support.acl.client import AclClient
 from tests.support.replicas import ObservedReplica
+from tests.support.store import memory
 from tests.support.work import ROWS, ROWS_MAX, Counted, measure
 
 

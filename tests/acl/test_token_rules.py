@@ -11,8 +11,8 @@ from kvnode.acl.rules import Access
 from kvnode.errors import CorruptLog, PermissionDenied
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.store.applying import apply
+from tests.support.store.memory import MemoryEngine
 
 POLICY = Policy("p", "p", rules='key "own" { policy = "write" }', datacenters=("east",))
 TEMPLATE = Template("team", text='key_prefix "{{.Name}}" { policy = "write" }')

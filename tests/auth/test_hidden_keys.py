@@ -15,8 +15,8 @@ from kvnode.replica.codec import decode_foreign, encode
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.acl.client import secret_for, start_with_acls
+from tests.support.store.memory import MemoryEngine
 
 SHOP = 'key_prefix "shop/" { policy = "write" }\nkey_prefix "shop/secret/" { policy = "deny" }'
 

@@ -15,11 +15,11 @@ from kvnode.feature_levels import LEVEL
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.acl.client import AclClient
 from tests.support.clock import NodeClock, World
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.store.applying import apply
+from tests.support.store.memory import MemoryEngine
 from tests.support.waiting import HANG_S, until
 
 RULES = 'agent_prefix "" { policy = "read" } operator = "read" key_prefix "" { policy = "read" }'

@@ -17,8 +17,8 @@ from kvnode.store.commands.acl import Permitted
 from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.encoding.records import RELEASE
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.acl.client import secret_for, start_with_acls
+from tests.support.store.memory import MemoryEngine
 
 TEAM = 'key_prefix "%s/" { policy = "write" }\nsession_prefix "" { policy = "write" }\n'
 LARGE = "".join(f'key "shop-{number}" {{ policy = "write" }}\n' for number in range(100))

@@ -17,8 +17,8 @@ from kvnode.replica.state.restored_state import RestoredState
 from kvnode.store.commands.restore import PIECES, PIECES_END, RestoreFinish, header_row
 from kvnode.store.rebuild import has_deferred_keys, move_keys
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.engine_files import copy_open
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.restores import HOLDER, apply, key_row, pieces, session_row
 
 VALUE_BYTES = 100_000

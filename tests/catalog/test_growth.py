@@ -13,8 +13,8 @@ from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Record, Service
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.cluster import SimulatedCluster
+from tests.support.store.memory import MemoryEngine
 
 FULL = limits.SERVICE_CHECKS.maximum
 LARGE_TAGS = ("t" * 60_000,)

@@ -31,9 +31,9 @@ from kvnode.store.encoding.catalog import UNREACHABLE_CHECK, Check, Node, Servic
 from kvnode.store.store import Store
 from kvnode.transport import resolve
 from tests.dns.zones import define, register, running
-from tests.store import memory
 from tests.support.dns_server import DnsServer as OtherServer
 from tests.support.replicas import ObservedReplica
+from tests.support.store import memory
 from tests.support.work import ROWS, ROWS_MAX, Counted, measure
 
 pytestmark = pytest.mark.usefixtures("virtual_time")

@@ -22,8 +22,8 @@ from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.sessions import KvLock, SessionCreate
 from kvnode.store.encoding.catalog import Check, Node, Service
 from kvnode.store.encoding.records import RELEASE
-from tests.store import memory
 from tests.support.server import Start
+from tests.support.store import memory
 from tests.support.work import ROWS, ROWS_MAX, Counted, measure
 
 ROOT = "9e7b7a0c-5e1d-4b0a-9a53-4f1f0a3f8f11"

@@ -15,11 +15,11 @@ from kvnode.agent.tasks.kubernetes_services import sync_services
 from kvnode.errors import BadRequest
 from kvnode.kubernetes.services import NODE, instances
 from kvnode.store.commands.catalog import Register
-from tests.store import memory
 from tests.support.deployment.api_server import ApiServer
 from tests.support.ports import free_ports
 from tests.support.processes import Node, running
 from tests.support.replicas import ObservedReplica
+from tests.support.store import memory
 from tests.support.waiting import until
 from tests.support.work import ROWS, ROWS_MAX, Counted, measure
 

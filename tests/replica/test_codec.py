@@ -64,7 +64,7 @@ from kvnode.store.results import (
     TxnOutcome,
 )
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
+from tests.support.store.memory import MemoryEngine
 
 ID = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 COMMANDS: list[Command] = [

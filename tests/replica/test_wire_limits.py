@@ -37,9 +37,9 @@ from kvnode.transport.codec import decode_message, encode_message
 from kvnode.transport.framing import HEADER_BYTES, pack_frame, pack_messages, unpack_frame
 from kvnode.transport.settings import TransportSettings
 from kvnode.transport.snapshot_stream import CHUNK_SLACK_BYTES
-from tests.store.memory import MemoryEngine
 from tests.support.cluster import SimulatedCluster as Replicas
 from tests.support.raft.cluster import RaftCluster, nid
+from tests.support.store.memory import MemoryEngine
 
 pytestmark = pytest.mark.slow
 

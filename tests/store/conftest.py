@@ -11,7 +11,7 @@ from kvnode.config import Config
 from kvnode.disk.rocks import RocksEngine
 from kvnode.store.engine import Engine
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
+from tests.support.store.memory import MemoryEngine
 
 SMALL = Config(write_buffer_bytes=256 * 1024, block_cache_bytes=1024 * 1024)
 

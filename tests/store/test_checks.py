@@ -17,8 +17,8 @@ from kvnode.store.encoding.records import (
     order_key,
 )
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine
 
 A = "aaaaaaaa-0c4d-4a44-8e0e-5d6f3f1f0a77"
 B = "bbbbbbbb-0c4d-4a44-8e0e-5d6f3f1f0a77"

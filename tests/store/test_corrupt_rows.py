@@ -31,8 +31,8 @@ from kvnode.store.encoding.retention import (
 )
 from kvnode.store.revisions import RevisionReader
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.store.applying import apply
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.restores import key_row, pieces
 
 HOLDER = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from kvnode.disk.rocks import engine as rocks_engine
 from kvnode.errors import MustStop
 from kvnode.store.engine import Engine
-from tests.store.memory import MemoryEngine
+from tests.support.store.memory import MemoryEngine
 
 ROWS = [(b"a", b"1"), (b"a\x00", b"2"), (b"a\xff", b"3"), (b"b", b""), (b"\xff\xff", b"5")]
 

@@ -7,7 +7,7 @@ import pytest
 from kvnode.errors import InvariantBroken
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngineFactory
+from tests.support.store.memory import MemoryEngineFactory
 
 
 def test_crash_preserves_flushed_batches_and_a_prefix_of_the_rest() -> None:

@@ -23,9 +23,9 @@ from kvnode.store.past import Past
 from kvnode.store.snapshot import Dump, load
 from kvnode.store.store import Store
 from kvnode.store.write_log import WriteLog
-from tests.store.memory import MemoryEngine
 from tests.support.store import applying
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.random_entries import PREFIXES, entries, stamps
 from tests.support.tiers import sized
 

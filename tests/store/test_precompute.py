@@ -29,7 +29,6 @@ from kvnode.store.precompute import (
     PrecomputedTree,
 )
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.store.applying import (
     Entries,
     apply_precomputed,
@@ -39,6 +38,7 @@ from tests.support.store.applying import (
     rows,
 )
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.random_entries import entries, stamps
 from tests.support.store.restores import HOLDER
 

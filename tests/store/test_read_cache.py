@@ -15,8 +15,8 @@ from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.lists.reading import list_version, read_list
 from kvnode.store.lists.sources import Instances, PrefixKeys
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.store.applying import apply
+from tests.support.store.memory import MemoryEngine
 
 
 class Folder:

@@ -13,7 +13,7 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from kvnode.store.paging import PageRequest, PageWalk
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.reads import cut_names, list_keys, list_pairs, prefix_index, read_page
 
 

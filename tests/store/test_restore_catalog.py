@@ -15,9 +15,9 @@ from kvnode.store.encoding.records import META_KEY, Meta, encode_meta
 from kvnode.store.rebuild import Rebuild
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.store.applying import precomputable
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.random_entries import entries
 from tests.support.store.restores import acl_row, apply, catalog_row, key_row, pieces, session_row
 

@@ -20,9 +20,9 @@ from kvnode.store.encoding.records import CHANGES, REVISIONS, key_range
 from kvnode.store.revisions import RevisionReader
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine, MemoryEngineFactory
 from tests.support.store.applying import all_changes, apply, rows
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine, MemoryEngineFactory
 from tests.support.store.random_entries import entries, stamps
 
 pytestmark = pytest.mark.slow

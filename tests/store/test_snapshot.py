@@ -18,8 +18,8 @@ from kvnode.store.encoding.records import META_KEY, RELEASE, encode_meta
 from kvnode.store.engine import Engine, Write
 from kvnode.store.snapshot import CHUNK_BYTES, LONG_CHUNK_BYTES, Dump, load, read_chunk
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine
 
 pytestmark = pytest.mark.slow
 

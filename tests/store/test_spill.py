@@ -22,9 +22,9 @@ from kvnode.store.commands.sessions import KvLock, KvPut, SessionCreate, Session
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Check, Node
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.store.applying import apply, apply_precomputed, listening, rows
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.random_entries import entries, stamps
 
 pytestmark = pytest.mark.slow

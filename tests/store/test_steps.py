@@ -15,9 +15,9 @@ from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.encoding.records import Meta
 from kvnode.store.results import Result
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.store.applying import Entries, apply_without_pauses, listening, rows
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.random_entries import entries
 
 pytestmark = pytest.mark.slow

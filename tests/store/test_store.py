@@ -19,8 +19,8 @@ from kvnode.store.engine import Engine, Write
 from kvnode.store.results import Result
 from kvnode.store.snapshot import load
 from kvnode.store.store import DIGESTS_KEPT, Store
-from tests.store.memory import MemoryEngine
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.reads import list_keys, list_tombstones
 
 

@@ -40,8 +40,8 @@ from kvnode.store.past import Revisions
 from kvnode.store.results import TxnError, TxnErrorReason, TxnOutcome, Value
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngineFactory
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngineFactory
 from tests.support.store.reads import list_held, list_pairs, list_tombstones, prefix_index
 
 pytestmark = pytest.mark.slow

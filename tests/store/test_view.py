@@ -11,7 +11,7 @@ from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombston
 from kvnode.store.encoding.records import decode_key
 from kvnode.store.store import Store
 from kvnode.store.view import View
-from tests.store.memory import MemoryEngine
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.reads import list_pairs, prefix_index
 
 names = st.text(alphabet="ab/", max_size=4).map(str.encode)

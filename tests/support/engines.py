@@ -8,8 +8,14 @@ from typing import Any
 
 from kvnode.scheduling.steps import Steps
 from kvnode.store.engine import Erasure, Obstacle, Rows, StagedBatch, Write
-from tests.store.memory import MemoryEngine, MemoryEngineFactory, MemorySnapshot, StagedRows, taken
 from tests.support.disk import SimDisk
+from tests.support.store.memory import (
+    MemoryEngine,
+    MemoryEngineFactory,
+    MemorySnapshot,
+    StagedRows,
+    taken,
+)
 
 Worked = Callable[[int], None]
 """Charges simulated CPU time for a number of records read or written."""

@@ -197,7 +197,7 @@ def _is_archive(name: str) -> bool:
 
 def read_archive(name: str, prefix: str, keys: IdentityFiles) -> Source:
     """Read a prefix out of a snapshot archive in a file, on stdin or in S3, or exit with 2."""
-    from kvnode.backup.archive.keys import read_source
+    from kvnode.cli.archives.archive_keys import read_source
 
     with _archive_or_exit(name, keys) as archive, progress("reading"):
         return read_source(archive, prefix)
@@ -205,7 +205,7 @@ def read_archive(name: str, prefix: str, keys: IdentityFiles) -> Source:
 
 def stream_archive(name: str, prefix: str, keys: IdentityFiles) -> Iterator[KVPair]:
     """Yield the keys that ``read_archive`` returns, without holding them all in memory."""
-    from kvnode.backup.archive.keys import stream_pairs
+    from kvnode.cli.archives.archive_keys import stream_pairs
 
     with _archive_or_exit(name, keys) as archive:
         yield from stream_pairs(archive, prefix)

@@ -26,9 +26,9 @@ from kvnode.store.encoding.records import DELETE, KV, RELEASE, SESSIONS, ttl_of
 from kvnode.store.encoding.validation import INT64_MAX
 from kvnode.store.snapshot import read_chunk
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.archives import CONSUL, HEADER, ID, SESSION, key, pack, state, take_apart
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.reads import list_held, list_keys, list_pairs
 from tests.support.store.restores import RESTORE, apply
 

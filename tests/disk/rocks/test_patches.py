@@ -22,9 +22,9 @@ from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.sessions import KvPut, PutMode, SessionCreate, SessionDestroy
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.released_volumes import names, unpack
 from tests.support.store.applying import apply, rows
+from tests.support.store.memory import MemoryEngine
 
 pytestmark = pytest.mark.slow
 

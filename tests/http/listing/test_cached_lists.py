@@ -26,8 +26,8 @@ from kvnode.store.commands.kv import KvDelete
 from kvnode.store.encoding import catalog as encoding
 from kvnode.store.encoding.catalog import Check, Node, Service
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.store.applying import apply
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.random_entries import PREFIXES, entries
 
 SETTINGS = HttpSettings()

@@ -20,8 +20,8 @@ from kvnode.scheduling.steps import Steps
 from kvnode.store.cache.read_cache import DataVersion
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.server import Start
+from tests.support.store.memory import MemoryEngine
 
 KEYS = 5000
 

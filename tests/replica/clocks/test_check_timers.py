@@ -18,8 +18,8 @@ from kvnode.store.encoding.catalog import Check, CheckDefinition, Node, Service
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 from tests.replica.fake_leader_clock import FakeLeaderClock
-from tests.store.memory import MemoryEngine
 from tests.support.planted import fails_with
+from tests.support.store.memory import MemoryEngine
 
 CHECK = Check(
     "n", "c", "c", "passing", type="ttl", definition=CheckDefinition(ttl_ns=10**9), is_local=True

@@ -18,9 +18,9 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import CRITICAL, AnyRecord, Check, Node, Service
 from kvnode.store.store import Store
 from tests.replica.clocks.sessions import A, B, create, renew, submit
-from tests.store.memory import MemoryEngine
 from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.store.applying import apply
+from tests.support.store.memory import MemoryEngine
 
 pytestmark = pytest.mark.slow
 

@@ -19,9 +19,9 @@ from kvnode.store.commands.sessions import KvPut
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 from tests.replica.fake_leader_clock import FakeLeaderClock
-from tests.store.memory import MemoryEngine
 from tests.support.cluster import SimulatedCluster
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine
 
 SECOND = 10**9
 TICK_S = 0.05

@@ -15,7 +15,7 @@ from kvnode.store.commands.sessions import SessionCreate, SessionDestroy
 from kvnode.store.encoding.records import RELEASE
 from kvnode.store.store import Store
 from tests.replica.fake_leader_clock import FakeLeaderClock
-from tests.store.memory import MemoryEngine
+from tests.support.store.memory import MemoryEngine
 
 SECOND = 10**9
 TICK_S = 0.05

@@ -12,9 +12,9 @@ from kvnode.store import store as store_module
 from kvnode.store.commands.kv import KvDeleteTree
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
-from tests.store.memory import MemoryEngine
 from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.followers import assert_identical
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.reads import list_keys
 
 pytestmark = pytest.mark.slow

@@ -12,9 +12,9 @@ from kvnode.replica.lifecycle import Trigger
 from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.planted import fails_with
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.reads import list_tombstones
 from tests.support.store.restores import key_row, pieces
 

@@ -29,10 +29,10 @@ from kvnode.replica.state.incoming_snapshot import DISCARDED, LOADED, load_snaps
 from kvnode.replica.state.recovery import Recovery, recover
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine, MemoryEngineFactory
 from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.disk import SimCrash, SimDisk
 from tests.support.followers import behind, caught_up
+from tests.support.store.memory import MemoryEngine, MemoryEngineFactory
 
 pytestmark = pytest.mark.slow
 

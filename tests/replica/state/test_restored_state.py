@@ -11,7 +11,7 @@ from kvnode.disk.rocks.generations import RocksEngineFactory
 from kvnode.replica.state.restored_state import RestoredState
 from kvnode.store.commands.restore import header_row
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.restores import apply, key_row, pieces
 
 

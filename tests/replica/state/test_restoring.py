@@ -15,10 +15,10 @@ from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import RELEASE, Session, encode_session
 from kvnode.store.snapshot import LOAD_ROWS_MAX
 from tests.replica.state.restores import RESERVE, ROWS, submit, tight, used
-from tests.store.memory import MemoryBulkWriter
 from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.disk import SimCrash
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryBulkWriter
 from tests.support.store.reads import list_keys
 from tests.support.store.restores import HOLDER, OTHER, RESTORE, key_row, pieces, session_row
 

@@ -8,8 +8,8 @@ from kvnode.errors import Timeout
 from kvnode.replica.facade import Consistency
 from kvnode.store.commands.sessions import SessionDestroy
 from tests.replica.clocks.sessions import A, B, create, done, renew, submit
-from tests.store.memory import MemoryEngine
 from tests.support.cluster import Completion, SimulatedCluster
+from tests.support.store.memory import MemoryEngine
 
 pytestmark = pytest.mark.slow
 

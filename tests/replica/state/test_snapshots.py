@@ -28,9 +28,9 @@ from kvnode.replica.state.incoming_snapshot import IncomingSnapshot
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.engine import Track
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.followers import behind, caught_up
+from tests.support.store.memory import MemoryEngine
 
 
 class SnapshotSteps:

@@ -34,8 +34,8 @@ from kvnode.store.encoding.records import (
 from kvnode.store.results import RefusalReason, Refused
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.store.checks import check as audit
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.random_entries import entries
 
 ONE = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"

@@ -16,7 +16,7 @@ from kvnode.store.encoding.records import RELEASE
 from kvnode.store.engine import Rows
 from kvnode.store.results import Result
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
+from tests.support.store.memory import MemoryEngine
 
 ROWS = 100
 ROWS_MAX = 20

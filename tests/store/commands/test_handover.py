@@ -10,9 +10,9 @@ from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.handover import HandOver
 from kvnode.store.encoding.catalog import CLUSTER_NODE, Check, Node, Service
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.store.applying import apply
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine
 
 
 def register(node: str, address: str) -> Register:

@@ -22,8 +22,8 @@ from kvnode.store.engine import Engine
 from kvnode.store.results import RefusalReason, Refused, Result
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.reads import (
     list_held,
     list_keys,

@@ -13,9 +13,9 @@ from kvnode.store.commands.kv import KvDelete, KvSet
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.store.applying import all_changes, apply, apply_precomputed, rows
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.random_entries import entries, stamps
 
 

@@ -28,8 +28,8 @@ from kvnode.store.engine import Engine
 from kvnode.store.rebuild import Rebuild
 from kvnode.store.snapshot import Row, encode_rows, load
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.reads import list_held, list_keys, prefix_index
 from tests.support.store.restores import (
     HOLDER,

@@ -30,7 +30,7 @@ from kvnode.store.encoding.records import (
     successor,
 )
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
+from tests.support.store.memory import MemoryEngine
 
 uint64 = st.integers(0, 2**64 - 1)
 

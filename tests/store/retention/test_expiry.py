@@ -12,10 +12,10 @@ from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.past import Past
 from kvnode.store.retention.expiry import ExpiryPolicy
 from kvnode.store.snapshot import load
-from tests.store.memory import MemoryEngine
 from tests.store.retention.leader import DAY, HOUR, Leader
 from tests.support.store.applying import all_changes
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine
 
 KEEP = 7 * DAY
 

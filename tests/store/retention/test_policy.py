@@ -17,9 +17,9 @@ from kvnode.store.encoding.records import REVISIONS
 from kvnode.store.encoding.retention import read_samples
 from kvnode.store.retention import admission, samples
 from kvnode.store.write_log import WriteLog
-from tests.store.memory import MemoryEngine
 from tests.store.retention.leader import DAY, HOUR, LIMIT, RESERVE, Leader
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine
 
 
 @pytest.fixture

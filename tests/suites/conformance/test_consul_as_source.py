@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.backup.archive.keys import read_source
+from kvnode.cli.archives.archive_keys import read_source
 from kvnode.client import KvnodeClient, Source, compare
 from tests.support.http.wire import Wire
 

@@ -21,8 +21,8 @@ from kvnode.replica.codec import decode, encode
 from kvnode.replica.state.recovery import Recovery, recover
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine, MemoryEngineFactory
 from tests.support.disk import SimCrash, SimDisk
+from tests.support.store.memory import MemoryEngine, MemoryEngineFactory
 from tests.support.store.reads import list_pairs
 
 MEMBERSHIP = Membership(voters=frozenset({NodeId("a")}))

@@ -20,10 +20,10 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.restore import RestoreFinish, RestorePiece
 from kvnode.store.encoding.validation import INT64_MAX
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.suites.fuzz.harness import fuzz, in_every_tier, mutate
 from tests.support.archives import CONSUL, SESSION, archive, key, meta, state, sums, tar
 from tests.support.store.checks import check
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.restores import RESTORE, apply
 
 STATE_BYTES_MAX = 1 << 20

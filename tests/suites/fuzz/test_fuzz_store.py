@@ -23,8 +23,8 @@ from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.encoding import history, records
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.suites.fuzz.harness import INTERESTING, fuzz, in_every_tier, mutate
+from tests.support.store.memory import MemoryEngine
 
 DECODERS: list[Callable[..., Any]] = [
     function

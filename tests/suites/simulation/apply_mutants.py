@@ -21,8 +21,8 @@ from kvnode.store.engine import StagedBatch, Write
 from kvnode.store.precompute import PrecomputedCommand, PrecomputedEntry, PrecomputedTree
 from kvnode.store.results import Result
 from kvnode.store.snapshot import read_chunk
-from tests.store.memory import MemoryEngine, StagedRows
 from tests.suites.simulation.mutant import replaces
+from tests.support.store.memory import MemoryEngine, StagedRows
 
 
 @replaces(MemoryEngine, "writing", "a large batch takes effect in two parts", "RC-6")

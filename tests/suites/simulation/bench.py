@@ -29,12 +29,12 @@ from kvnode.store.encoding.history import parse_stamp
 from kvnode.store.rebuild import Rebuild
 from kvnode.store.results import Result, TxnErrorReason, TxnOutcome, Value
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine, MemoryEngineFactory
 from tests.suites.simulation.node import SimNode
 from tests.support.clock import NodeClock, World
 from tests.support.linearizability.operations import Recorder
 from tests.support.machine import EPOCH
 from tests.support.raft.checkers import Invariants, Violation
+from tests.support.store.memory import MemoryEngine, MemoryEngineFactory
 
 if TYPE_CHECKING:
     from tests.suites.simulation.swarm import Swarm

@@ -35,10 +35,10 @@ from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.table import HANDLERS
 from kvnode.store.encoding.records import META_KEY
-from tests.store.memory import MemoryEngine
 from tests.suites.simulation.mutant import plant, replaces
 from tests.suites.simulation.node import SimNode
 from tests.support.disk import _SimFile
+from tests.support.store.memory import MemoryEngine
 
 # -- elections ------------------------------------------------------------------------------------
 

@@ -17,7 +17,7 @@ import msgpack
 
 from kvnode.replica.codec import decode, encode_result, stamp_of
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
+from tests.support.store.memory import MemoryEngine
 
 FOLDER = Path(__file__).with_name("logs")
 

@@ -16,9 +16,9 @@ from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.encoding.catalog import MEMBER_CHECK, PASSING, Check, Node, Service
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
 from tests.support.archives import ID
 from tests.support.released import PREVIOUS, ambient, tree
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.restores import apply
 
 pytestmark = pytest.mark.slow

@@ -18,7 +18,7 @@ from kvnode.store.precompute import (
 )
 from kvnode.store.results import Result
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine
+from tests.support.store.memory import MemoryEngine
 from tests.support.store.random_entries import stamps
 
 START = Position(0, None)

@@ -28,9 +28,9 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.records import RELEASE
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.store.memory import MemoryEngine, MemorySnapshot
 from tests.support.http.wire import read_response
 from tests.support.server import HttpNode, Start
+from tests.support.store.memory import MemoryEngine, MemorySnapshot
 from tests.support.waiting import until
 from tests.support.work import Counted, measure
 

@@ -14,9 +14,9 @@ from kvnode.replica.facade import Consistency, ReadView
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import Node as RegisteredNode
 from kvnode.store.encoding.catalog import Service
-from tests.store import memory
 from tests.support.http.wire import Response, Wire
 from tests.support.server import HttpNode, Start
+from tests.support.store import memory
 from tests.support.waiting import until
 from tests.support.work import ROWS, ROWS_MAX, Counted, measure
 
