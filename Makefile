@@ -88,8 +88,11 @@ integration-tests:
 
 LOWEST := .cache/venv-lowest
 # Together, these tests exercise every dependency.
-USING := $(addprefix tests/,cli/test_main.py cli/test_streams.py cli/commands/test_tls.py client/test_client.py client/test_keys.py bench/test_load.py \
-	discovery backup/archive/test_container.py backup/test_encryption.py acl/test_login.py auth/test_oidc.py http/server/test_https.py catalog/test_filters.py formats cli/commands/test_render.py transport/test_metrics.py transport/test_uvloop.py process/test_logs.py)
+USING := $(addprefix tests/cli/,test_main.py test_streams.py commands/test_tls.py commands/test_render.py bench/test_load.py) \
+	$(addprefix tests/,client/test_client.py client/test_keys.py common/formats common/process/test_logs.py) \
+	$(addprefix tests/server/api/,backup/archive/test_container.py backup/test_encryption.py auth/test_oidc.py http/server/test_https.py) \
+	$(addprefix tests/server/replication/,discovery transport/test_metrics.py transport/test_uvloop.py) \
+	$(addprefix tests/server/core/,acl/test_login.py catalog/test_filters.py)
 .PHONY: lowest test-lowest
 lowest: # separate, so that it can be installed together with the system packages
 	@$(INSTALL) --lowest $(LOWEST) test
@@ -196,7 +199,7 @@ UI_CHECKS := packages/ui-checks
 UI_BIN := $(UI_CHECKS)/node_modules/.bin
 UI_INSTALLED := $(UI_CHECKS)/node_modules/.package-lock.json
 # The marker does for one file what --checkJs would also do for all the files that it imports.
-UI_FILES = $$(grep -lx '// @ts-check' kvnode/ui/*.js)
+UI_FILES = $$(grep -lx '// @ts-check' kvnode/server/api/ui/*.js)
 PRETTIER := $(UI_BIN)/prettier --print-width 100 --log-level warn
 
 $(UI_INSTALLED): $(UI_CHECKS)/package-lock.json

@@ -34,14 +34,14 @@ from benchmarks.systems import ROOT, Kvnode, running
 from benchmarks.watchers import raise_file_limit
 from kvnode import __version__
 from kvnode.errors import KvnodeError, PeerUnreachable
-from kvnode.feature_levels import LEVEL
-from kvnode.ports import Hello
-from kvnode.raft import RaftConfig, RawNode
-from kvnode.raft.messages import InstallSnapshot, Message
-from kvnode.raft.types import ZERO, HardState, Index, Membership, NodeId, Term
-from kvnode.replica.membership.operation.lag import CHECK_INTERVAL_S
-from kvnode.transport import TcpTransport
-from kvnode.transport.handshake import PROTOCOL
+from kvnode.server.core.feature_levels import LEVEL
+from kvnode.server.core.raft import RaftConfig, RawNode
+from kvnode.server.core.raft.messages import InstallSnapshot, Message
+from kvnode.server.core.raft.types import ZERO, HardState, Index, Membership, NodeId, Term
+from kvnode.server.replication.ports import Hello
+from kvnode.server.replication.replica.membership.operation.lag import CHECK_INTERVAL_S
+from kvnode.server.replication.transport import TcpTransport
+from kvnode.server.replication.transport.handshake import PROTOCOL
 
 _JOIN_S = 120.0
 _SETTLE_S = 3.0

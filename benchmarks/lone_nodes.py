@@ -14,7 +14,7 @@ from typing import Any
 
 from benchmarks.processes import HarnessError, Process, free_ports
 from benchmarks.systems import ROOT, START_TIMEOUT_S, Cluster, Consul, Kvnode, call, executable
-from kvnode.process.launcher import without_settings
+from kvnode.common.process.launcher import without_settings
 
 KVNODE = (sys.executable, "-m", "kvnode")
 PLAIN = (sys.executable, str(ROOT / "benchmarks/plain_programs.py"))

@@ -27,18 +27,18 @@ if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.loads import value
-from kvnode.disk.files import OsFileSystem
-from kvnode.disk.raft_log import SegmentedLog
-from kvnode.disk.rocks import RocksEngineFactory
-from kvnode.ports import LogBase
-from kvnode.raft.messages import AppendEntries
-from kvnode.raft.types import Entry, EntryKind, Index, LogId, Membership, NodeId, Term
-from kvnode.replica import codec
-from kvnode.store.commands.kv import KvSet
-from kvnode.store.engine import Engine
-from kvnode.store.store import Store
-from kvnode.transport.codec import decode_message, encode_message
-from kvnode.transport.framing import pack_frame, unpack_frame
+from kvnode.server.core.raft.messages import AppendEntries
+from kvnode.server.core.raft.types import Entry, EntryKind, Index, LogId, Membership, NodeId, Term
+from kvnode.server.core.store.commands.kv import KvSet
+from kvnode.server.core.store.engine import Engine
+from kvnode.server.core.store.store import Store
+from kvnode.server.replication.disk.files import OsFileSystem
+from kvnode.server.replication.disk.raft_log import SegmentedLog
+from kvnode.server.replication.disk.rocks import RocksEngineFactory
+from kvnode.server.replication.ports import LogBase
+from kvnode.server.replication.replica import codec
+from kvnode.server.replication.transport.codec import decode_message, encode_message
+from kvnode.server.replication.transport.framing import pack_frame, unpack_frame
 from tests.support.store.memory import MemoryEngine
 
 REPETITIONS = 5

@@ -27,8 +27,8 @@ from benchmarks.processes import HarnessError
 from benchmarks.rounds import progress
 from benchmarks.systems import ROOT, Kvnode, call, running
 from benchmarks.watchers import time_wakeup
-from kvnode.backup.archive import ArchiveMeta, write_container
-from kvnode.backup.archive.state import KV, REGISTER, Fields, pack, write_record
+from kvnode.server.api.backup.archive import ArchiveMeta, write_container
+from kvnode.server.api.backup.archive.state import KV, REGISTER, Fields, pack, write_record
 
 _INDEXES: Fields = {b"CreateIndex": 1, b"ModifyIndex": 1}
 _SERVICE_SIZES = (100, 2000)

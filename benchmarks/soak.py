@@ -31,7 +31,7 @@ from benchmarks import trends
 from benchmarks.rounds import progress
 from benchmarks.stats import percentile
 from benchmarks.trend_plot import plot
-from kvnode.process.build_info import is_compiled
+from kvnode.common.process.build_info import is_compiled
 from tests.suites.lived_in.application import Timing
 from tests.suites.lived_in.hosting import SERVERS, Fault
 from tests.suites.lived_in.real import (

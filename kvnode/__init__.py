@@ -5,17 +5,7 @@ Applications may import these modules, which stay backward compatible. All other
 - Public names: ``client``, ``errors``, ``embedded``, ``replicated``, ``raftos``, ``testing``,
   ``pytest_plugin``
 
-The modules form six groups, which ``ARCHITECTURE.md`` describes. No group imports an earlier one.
-
-- Entry points: ``cli``, ``__main__``, ``agent``, ``bench``, ``embedded``, ``replicated``, ``raftos``,
-  ``testing``, ``pytest_plugin``
-- APIs: ``http``, ``dns``, ``ui``, ``auth``, ``backup``
-- Replication and I/O: ``replica``, ``space``, ``transport``, ``disk``, ``discovery``, ``kubernetes``,
-  ``ports``
-- Core logic: ``raft``, ``store``, ``acl``, ``catalog``
-- Libraries: ``client``, ``config``, ``formats``, ``tls``, ``diagnosis``
-- Foundations: ``errors``, ``conditions``, ``limits``, ``wire_limits``, ``features``, ``feature_levels``,
-  ``scheduling``, ``process``, ``net``, ``text``, ``gocompat``, ``type_shapes``
+The private folders are ``server``, ``cli`` and ``common``, which ``ARCHITECTURE.md`` describes.
 
 PYTEST_DONT_REWRITE: otherwise pytest, which loads kvnode's plugin, warns if this package is already imported.
 """
@@ -32,7 +22,7 @@ def _reject_leftover_modules() -> None:
     if not os.path.exists(os.path.join(root, "pyproject.toml")):
         return
     # Every compiled build includes this package. Searching all of them would slow each command.
-    with_modules = os.path.join(package, "raft")
+    with_modules = os.path.join(package, "server", "core", "raft")
     is_compiled = os.path.isdir(with_modules) and any(
         name.endswith(".so") for name in os.listdir(with_modules)
     )

@@ -17,10 +17,10 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from kvnode.client import SyncKvnodeClient
+from kvnode.common.process.launcher import without_settings
 from kvnode.embedded.process import POLL_S, NodeProcess
 from kvnode.embedded.settings import node_settings
 from kvnode.errors import NodeFailed, NoLeader
-from kvnode.process.launcher import without_settings
 
 __all__ = ["Cluster", "ClusterNode"]
 

@@ -3,7 +3,7 @@
 Usage: python scripts/chart_docs.py [--check]
 
 The README's tables come from the ``# --`` comments in ``values.yaml``. The settings schema comes from
-``kvnode/config/settings.py``, so that the chart rejects the same settings as the agent. Templates
+``kvnode/server/config/settings.py``, so that the chart rejects the same settings as the agent. Templates
 cannot read ``values.yaml``, so they fill in missing values from ``files/defaults.json``. ``--check``
 writes nothing and exits with 1 if a file is out of date.
 """
@@ -103,7 +103,7 @@ def schema() -> str:
 
 def settings_schema() -> dict[str, Any]:
     """Return the agent's settings as a JSON schema."""
-    from kvnode.config.settings import SETTINGS
+    from kvnode.server.config.settings import SETTINGS
 
     properties = {
         name: _schema_of(s)

@@ -7,7 +7,7 @@ import sys
 from importlib import import_module
 from pathlib import Path
 
-from kvnode.conditions import DECLARED, Severity
+from kvnode.common.conditions import DECLARED, Severity
 
 PAGE = Path(__file__).parent.parent / "docs/reference/conditions.md"
 _HEAD = """\
@@ -41,7 +41,7 @@ def _linked(remedy: str) -> str:
 
 def page() -> str:
     """Return the page."""
-    import_module("kvnode.agent.agent")  # it imports every module that declares a condition
+    import_module("kvnode.server.agent.agent")  # it imports every module that declares a condition
     conditions = sorted(
         DECLARED.values(), key=lambda each: (list(Severity).index(each.severity), each.code)
     )

@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
-from kvnode.agent.tasks.replica_log import ERRORS, WARNINGS
+from kvnode.server.agent.tasks.replica_log import ERRORS, WARNINGS
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGE = ROOT / "docs/reference/log-events.md"
@@ -19,11 +19,11 @@ _COMPUTED = {
     "service_not_registered": (
         "warning",
         ["name", "file", "reason"],
-        "agent/tasks/configured_services.py",
+        "server/agent/tasks/configured_services.py",
     ),
 }
 """The events whose names are not literal arguments of their calls."""
-_NOT_THE_NODE = ("bench", "cli", "client", "raftos")
+_NOT_THE_NODE = ("cli", "client", "raftos")
 _HEAD = """\
 # Log events
 
@@ -76,7 +76,7 @@ def page() -> str:
     for level in ("error", "warning"):
         lines += [f"## {level.capitalize()}s\n", "| Event | Meaning | Fields |", "|---|---|---|"]
         for event in sorted(event for event in levels if levels[event] == level):
-            file = files.get(event, Path("kvnode/agent/tasks/replica_log.py"))
+            file = files.get(event, Path("kvnode/server/agent/tasks/replica_log.py"))
             names = ", ".join(f"`{name}`" for name in fields[event])
             lines.append(f"| [`{event}`](../../{file}) | {meanings[event]} | {names} |")
         lines.append("")

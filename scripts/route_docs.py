@@ -12,10 +12,15 @@ from typing import Any, Final, cast
 
 from prometheus_client import CollectorRegistry
 
-from kvnode.http import openapi
-from kvnode.http.context import HttpContext, HttpSettings
-from kvnode.http.routes.table import build_routes
-from kvnode.net.error_codes import DESCRIPTIONS, ERROR_HEADER, REASON_DESCRIPTIONS, REASON_HEADER
+from kvnode.common.net.error_codes import (
+    DESCRIPTIONS,
+    ERROR_HEADER,
+    REASON_DESCRIPTIONS,
+    REASON_HEADER,
+)
+from kvnode.server.api.http import openapi
+from kvnode.server.api.http.context import HttpContext, HttpSettings
+from kvnode.server.api.http.routes.table import build_routes
 from scripts.wrapping import wrap
 
 _READ_MODES: Final = {"consistent", "stale", "max_stale"}

@@ -31,12 +31,12 @@ needs_compiler = pytest.mark.skipif(
 def checkout(tmp_path: Path) -> Path:
     """Return the project's packaging with two modules to compile, and an earlier build's leftovers."""
     folder = tmp_path / "a checkout"
-    (folder / "kvnode/raft").mkdir(parents=True)
+    (folder / "kvnode/server/core/raft").mkdir(parents=True)
     for name in ("README.md", "hatch_build.py", "kvnode/__init__.py", "pyproject.toml"):
         shutil.copy(ROOT / name, folder / name)
-    (folder / "kvnode/raft/__init__.py").touch()
+    (folder / "kvnode/server/core/raft/__init__.py").touch()
     for module in ("log", "progress", "types"):
-        (folder / f"kvnode/raft/{module}.py").write_text(
+        (folder / f"kvnode/server/core/raft/{module}.py").write_text(
             "def origin() -> str:\n    return 'source'\n"
         )
     plant_leftovers(folder)
@@ -64,7 +64,7 @@ def build(checkout: Path, **variables: str) -> Path:
 
 
 def import_module(folder: Path) -> subprocess.CompletedProcess[str]:
-    code = "from kvnode.raft import log; print(log.origin(), log.__file__)"
+    code = "from kvnode.server.core.raft import log; print(log.origin(), log.__file__)"
     return run(folder, sys.executable, "-c", code)
 
 

@@ -10,11 +10,16 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.space.thresholds import Thresholds
+from kvnode.server.replication.space.thresholds import Thresholds
 from scripts import log_docs
 
 ROOT = Path(__file__).parent.parent
 PACKAGE = ROOT / "kvnode"
+GROUPS = [
+    PACKAGE / each
+    for each in ("", "server", "server/api", "server/replication", "server/core", "common")
+]
+"""The folders that only group packages. A short path begins inside one of them."""
 
 IGNORED = [".git", *re.sub(r"(?m)^#.*", "", (ROOT / ".gitignore").read_text()).split()]
 
@@ -37,6 +42,11 @@ TEXTS = [path for path in FILES if b"\0" not in path.read_bytes()]
 
 def name(path: Path) -> str:
     return str(path.relative_to(ROOT))
+
+
+def short_name(path: Path) -> str:
+    """Return a module's path from its package on, such as ``raft/core.py``."""
+    return str(path.relative_to(next(each for each in path.parents if each in GROUPS)))
 
 
 def found(pattern: str, files: list[Path], flags: int = 0) -> list[str]:
@@ -101,7 +111,7 @@ def test_peer_methods_are_called_by_their_declarations() -> None:
     calls = [
         f"{name(path)}:{node.lineno}"
         for path in MODULES
-        if PACKAGE / "replica" in path.parents
+        if short_name(path).startswith("replica/")
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Call)
         and getattr(node.func, "attr", "").lstrip("_") in ("request", "request_address", "query")
@@ -187,7 +197,7 @@ def test_no_branch_on_the_message_of_an_error() -> None:
     """Give the error a ``Reason``. Only a library's errors are matched, by the module that uses it."""
     branches = []
     for path in (path for path in MODULES if _MESSAGE.search(path.read_text())):
-        module, source = str(path.relative_to(PACKAGE)), path.read_text()
+        module, source = short_name(path), path.read_text()
         lines = source.splitlines()
         for node in ast.walk(ast.parse(source)):
             if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
@@ -200,7 +210,10 @@ def test_no_branch_on_the_message_of_an_error() -> None:
 
 def test_web_ui_does_not_branch_on_the_message_of_an_error() -> None:
     """``reasons.js`` gives each error a reason."""
-    scripts = [path for path in (PACKAGE / "ui").glob("*.js") if ".min." not in path.name]
+    scripts = [
+        path for path in (PACKAGE / "server/api/ui").glob("*.js") if ".min." not in path.name
+    ]
+    assert scripts
     search = r"\b(message|What)\.(includes|startsWith|endsWith|match)\((?!\"\{\")"
     test = r"\.(test|exec)\([\w.]*(message|What)\)|\b(message|What) [!=]== \""
     assert found(f"{search}|{test}", scripts) == []
@@ -260,23 +273,28 @@ def test_only_the_space_policy_compares_free_bytes() -> None:
     decisions = [
         f"{name(path)}:{line}"
         for path in MODULES
-        if not str(path.relative_to(PACKAGE)).startswith(tuple(SPACE_READERS))
+        if not short_name(path).startswith(tuple(SPACE_READERS))
         and re.search("free|hresholds|f_bavail", source := path.read_text())
         for line in space_decisions(source)
     ]
     assert decisions == []
 
 
+def entries(folder: Path) -> set[str]:
+    """Return the names of a folder's modules and packages."""
+    inside = (path.relative_to(folder) for path in MODULES if folder in path.parents)
+    return {path.parts[0].removesuffix(".py") for path in inside} - {"__init__"}
+
+
 def test_the_tests_mirror_the_package() -> None:
-    """Each package has a folder ``tests/<package>/``."""
-    packages = {path.parent for path in MODULES} - {PACKAGE}
-    named = {package.relative_to(PACKAGE).parts[0] for package in packages} - {"ui", "config"}
-    missing = [package for package in sorted(named) if not (ROOT / "tests" / package).is_dir()]
-    assert missing == []
+    """Each package has a folder with the same path under ``tests/``."""
+    packages = [group / entry for group in GROUPS for entry in entries(group)]
+    mirrors = [ROOT / "tests" / each.relative_to(PACKAGE) for each in packages if each.is_dir()]
+    assert [name(mirror) for mirror in mirrors if not mirror.is_dir()] == []
 
 
 Groups = list[tuple[str, set[str]]]
-"""The title of each group of top-level modules, and their names."""
+"""The path of each folder, and the names of its entries."""
 
 
 def groups(text: str, title: str, names: str) -> Groups:
@@ -290,18 +308,19 @@ def between(file: str, start: str, end: str) -> str:
     return (ROOT / file).read_text().partition(start)[2].partition(end)[0]
 
 
-def test_maps_of_the_package_agree_with_the_import_contract() -> None:
-    """The contract is exhaustive, so a new top-level module must be added to every map."""
-    layers = groups(between("pyproject.toml", "layers = [", "]"), r"# (.+)", r'"(.+)"')
-    assert len(layers) == 6
+def test_maps_of_the_package_agree_with_its_folders() -> None:
+    expected = [(f"{name(group)}/", entries(group)) for group in GROUPS]
     packages = between("ARCHITECTURE.md", "## Packages", "\n## ")
-    assert groups(packages, r"^### (.+)", r"^\w+(?:, \w+)*") == layers
-
-    table = between("ARCHITECTURE.md", "## Public names", "\n## ")
-    expected = [("Public names", set(re.findall(r"\| `(\w+)`", table))), *layers]
-    assert groups(docstring(PACKAGE / "__init__.py"), r"^- (.+):", r"``(\w+)``") == expected
+    packages = re.sub(r"(?m)^[A-Z].*", "", packages)  # the sentences between the listings
+    assert groups(packages, r"^### `(.+)`", r"^\w+(?:, \w+)*") == expected
     diagram = (ROOT / "docs/internals/architecture.svg").read_text()
     assert groups(diagram, r'text-anchor="start".*>(.+)<', r'class="names".*>(.+)<') == expected
+
+
+def test_package_and_map_list_the_same_public_names() -> None:
+    table = between("ARCHITECTURE.md", "## Public names", "\n## ")
+    listed = between("kvnode/__init__.py", "- Public names:", "\n\n")
+    assert set(re.findall(r"``(\w+)``", listed)) == set(re.findall(r"\| `(\w+)`", table))
 
 
 def test_files_and_folders_on_the_map_exist() -> None:
@@ -363,7 +382,7 @@ def test_files_and_names_in_documents_exist() -> None:
         for docstrings, names in re.findall(
             r"(?<![\w./*:-])((?:[\w-]+/)+[\w-]+\.py)\b`?((?: `[\w.]+`| \| `test_\w+`)*)", text
         ):
-            places = [below / docstrings for below in (ROOT, PACKAGE, path.parent)]
+            places = [below / docstrings for below in (ROOT, *GROUPS, path.parent)]
             source = next((place.read_text() for place in places if place.is_file()), "")
             words = {"", *re.findall(r"\w+", names)} - {*re.findall(r"\w+", source)}
             missing += [
@@ -384,6 +403,7 @@ def test_every_cited_rule_exists() -> None:
 
 SHARED_TEST_CODE = {
     "tests.support.": "",
+    "tests.store.memory.": "tests/suites/upgrades/applied.py",  # in the archive of 0.9.0
     "tests.suites.simulation.": "tests/suites/lived_in/",  # a scenario of the simulator
     "tests.suites.simulation.soak.": "tests/soak.py",
     "tests.suites.lived_in.": "tests/suites/benchmarks/test_soak.py",
@@ -397,9 +417,9 @@ _TEST_IMPORT = re.compile(
 def forbidden_imports(file: str, source: str) -> Iterator[str]:
     """Yield the imports of a test module, a ``conftest.py``, or a helper of another area.
 
-    An area is a folder of ``tests/`` or ``tests/suites/``. Benchmarks and scripts may use any helper.
+    An area is the folder of a package or a suite. Benchmarks and scripts may use any helper.
     """
-    if area := re.match(r"tests/(suites/)?\w+/", file):
+    if area := re.match(r"tests/(suites/|common/|server/(api/|replication/|core/)?)?\w+/", file):
         allowed = [area[0].replace("/", ".")]
     elif file.startswith("tests/"):
         allowed = [f"tests.{path.stem}." for path in ROOT.glob("tests/*.py")]
@@ -420,16 +440,16 @@ def forbidden_imports(file: str, source: str) -> Iterator[str]:
 @pytest.mark.parametrize(
     ("file", "source", "is_forbidden"),
     [
-        ("tests/http/test_a.py", "from tests.http.conftest import start", True),
-        ("tests/http/test_a.py", "from tests.http import (\n    a,\n    conftest,\n)", True),
-        ("tests/http/test_a.py", "def f():\n    import tests.http.test_b", True),
-        ("tests/raft/test_a.py", "from tests.raftos import a", True),
+        ("tests/client/test_a.py", "from tests.client.conftest import start", True),
+        ("tests/client/test_a.py", "from tests.client import (\n    a,\n    conftest,\n)", True),
+        ("tests/client/test_a.py", "def f():\n    import tests.client.test_b", True),
+        ("tests/server/core/raft/test_a.py", "from tests.server.core.store import a", True),
         ("tests/suites/fuzz/a.py", "from tests.suites.simulation import cluster", True),
-        ("tests/support/a.py", "from tests.http.a import b", True),
-        ("tests/test_a.py", "from tests.http import a", True),
+        ("tests/support/a.py", "from tests.client.a import b", True),
+        ("tests/test_a.py", "from tests.client import a", True),
         ("benchmarks/a.py", "from tests.conftest import a", True),
-        ("tests/http/routes/test_a.py", "from tests.http.a import b", False),
-        ("tests/http/test_a.py", "from tests.support import server", False),
+        ("tests/client/routes/test_a.py", "from tests.client.a import b", False),
+        ("tests/client/test_a.py", "from tests.support import server", False),
         ("benchmarks/a.py", "from tests.suites.lived_in import real", False),
     ],
 )

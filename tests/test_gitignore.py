@@ -51,5 +51,8 @@ def test_secrets_of_the_manual_are_ignored(tmp_path: Path) -> None:
 
 
 def test_sources_with_similar_names_are_not_ignored(tmp_path: Path) -> None:
-    paths = {"kvnode/config/settings.py", "tests/suites/upgrades/volumes/0.7.0-snapshot.snap"}
+    paths = {
+        "kvnode/server/config/settings.py",
+        "tests/suites/upgrades/volumes/0.7.0-snapshot.snap",
+    }
     assert ignored(paths, tmp_path) == set()

@@ -121,8 +121,8 @@ import sys
 
 def test_cost():
     assert {name for name in sys.modules if "kvnode" in name} == {"kvnode", "kvnode.pytest_plugin"}
-    import kvnode.limits
-    assert "pytest" not in type(kvnode.limits.__loader__).__module__
+    import kvnode.common.limits
+    assert "pytest" not in type(kvnode.common.limits.__loader__).__module__
 """
 
 

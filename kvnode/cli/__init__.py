@@ -21,7 +21,7 @@ something, and 4 for a saved plan whose target has changed.
 - ``help.py`` formats ``--help``, from which ``scripts/cli_docs.py`` generates the reference page.
 - ``container_probe.py`` is the image's health check.
 
-``kvnode agent`` does not use typer: ``kvnode.config`` parses its flags.
+``kvnode agent`` does not use typer: ``kvnode.server.config`` parses its flags.
 
 Invariants:
 

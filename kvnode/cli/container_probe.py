@@ -15,12 +15,12 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
-from kvnode.config import Config, SettingError
-from kvnode.config.invocation import ENTRY_POINT, Invocation
-from kvnode.config.listeners import http_listeners
-from kvnode.config.loading import load_with_errors
-from kvnode.net.addresses import listen_hosts
-from kvnode.tls.ssl_context import client_context
+from kvnode.common.net.addresses import listen_hosts
+from kvnode.common.tls.ssl_context import client_context
+from kvnode.server.config import Config, SettingError
+from kvnode.server.config.invocation import ENTRY_POINT, Invocation
+from kvnode.server.config.listeners import http_listeners
+from kvnode.server.config.loading import load_with_errors
 
 _TIMEOUT_S: Final = 2
 _LOOPBACK: Final = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}

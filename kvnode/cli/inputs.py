@@ -14,8 +14,8 @@ from typing import IO
 import typer
 
 from kvnode.cli.output import fail
-from kvnode.limits import INPUT_FILE, LimitError
-from kvnode.text.decoding import decode_text
+from kvnode.common.limits import INPUT_FILE, LimitError
+from kvnode.common.text.decoding import decode_text
 
 
 def argument_bytes(given: str) -> bytes:

@@ -54,7 +54,7 @@ def _run(program: str, words: list[str]) -> NoReturn:
         if code is not None:
             sys.exit(code)
     if words[:1] == ["agent"]:
-        from kvnode.process import signals
+        from kvnode.common.process import signals
 
         with signals.held():
             from kvnode.cli.commands import agent
@@ -70,7 +70,7 @@ def _run(program: str, words: list[str]) -> NoReturn:
         at = words.index("--")
         dev.AGENT_FLAGS.set(tuple(words[at + 1 :]))
         del words[at:]
-    from kvnode.process.imports import quick_imports
+    from kvnode.common.process.imports import quick_imports
 
     with quick_imports():
         from kvnode.cli.loader import one_command
@@ -89,7 +89,7 @@ def version_text(program: str, words: Sequence[str]) -> str:
     import json
     import platform
 
-    from kvnode.process.build_info import is_compiled
+    from kvnode.common.process.build_info import is_compiled
 
     python = f"{platform.python_implementation()} {platform.python_version()}"
     if program == "consul" and "=".join(words).lstrip("-") == "format=json":

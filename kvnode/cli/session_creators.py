@@ -18,8 +18,8 @@ from kvnode.cli.progress import progress
 from kvnode.client import KvnodeClient
 from kvnode.client.results import expecting, parse_boolean
 from kvnode.client.routes import path_segment
+from kvnode.common.net.addresses import canonical_ip
 from kvnode.errors import BadRequest, KvnodeError, PermissionDenied
-from kvnode.net.addresses import canonical_ip
 
 _LOCAL: Final = ("127.0.0.1", "::1")
 """These addresses mean another host on each node."""

@@ -43,8 +43,8 @@ from kvnode.client.tls import ClientTls
 from kvnode.client.transactions import Transaction
 from kvnode.client.undo import Undo
 from kvnode.client.upkeep.config_copy import ConfigCopy
+from kvnode.common.text.decoding import parse_duration_s
 from kvnode.errors import BadRequest
-from kvnode.text.decoding import parse_duration_s
 
 __all__ = ["Consistency", "KvnodeClient"]
 

@@ -7,8 +7,8 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import TypeAlias
 
+from kvnode.common.text.decoding import parse_duration_s
 from kvnode.errors import BadRequest
-from kvnode.text.decoding import parse_duration_s
 
 Duration: TypeAlias = float | timedelta | str
 """A number of seconds, a ``timedelta``, or a string such as ``10s`` or ``1m30s``."""

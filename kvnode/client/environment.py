@@ -8,8 +8,8 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final
 
+from kvnode.common.text.decoding import decode_text, trim
 from kvnode.errors import BadRequest
-from kvnode.text.decoding import decode_text, trim
 
 if TYPE_CHECKING:
     from kvnode.client.tls import ClientTls

@@ -24,6 +24,14 @@ from kvnode.client.origin import (
 from kvnode.client.results import parse_failures
 from kvnode.client.routes import Reply, display_url
 from kvnode.client.wording import advice_for, token_lacks, with_own_advice
+from kvnode.common.net.error_codes import ERROR_HEADER, REASON_HEADER, ErrorCode
+from kvnode.common.net.error_texts import (
+    code_of_message,
+    history_limits,
+    is_definite_rejection,
+    reason_of_operations,
+    reason_of_response,
+)
 from kvnode.errors import (
     LEADERLESS,
     BadRequest,
@@ -42,14 +50,6 @@ from kvnode.errors import (
     TookEffect,
     TransactionFailed,
     ValueTooLarge,
-)
-from kvnode.net.error_codes import ERROR_HEADER, REASON_HEADER, ErrorCode
-from kvnode.net.error_texts import (
-    code_of_message,
-    history_limits,
-    is_definite_rejection,
-    reason_of_operations,
-    reason_of_response,
 )
 
 _NOT_FORWARDED_STATUSES = (400, 404, 405, 421)

@@ -23,6 +23,8 @@ from kvnode.client.network.transport import HttpTransport
 from kvnode.client.origin import has_server_headers
 from kvnode.client.results import Change, parse_change, parse_compacted, parse_entry
 from kvnode.client.routes import Outgoing, display_url, route_url
+from kvnode.common.net.backoff import Backoff
+from kvnode.common.net.error_texts import is_leaderless_comment
 from kvnode.errors import (
     BadRequest,
     ForeignResponse,
@@ -31,8 +33,6 @@ from kvnode.errors import (
     NotNow,
     PeerUnreachable,
 )
-from kvnode.net.backoff import Backoff
-from kvnode.net.error_texts import is_leaderless_comment
 
 if TYPE_CHECKING:  # slow to import
     import aiohttp

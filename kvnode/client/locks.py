@@ -30,6 +30,8 @@ from kvnode.client.origin import number_in
 from kvnode.client.results import KVPair, parse_boolean, parse_pairs, parse_session
 from kvnode.client.routes import Query, Reply, blocking_query, kv_path, make_query, milliseconds
 from kvnode.client.transactions import Transaction
+from kvnode.common.limits import QUEUED_VALUE
+from kvnode.common.net.error_texts import session_ttl_limits
 from kvnode.errors import (
     BadRequest,
     KvnodeError,
@@ -38,8 +40,6 @@ from kvnode.errors import (
     RemoteProtocolError,
     TransactionFailed,
 )
-from kvnode.limits import QUEUED_VALUE
-from kvnode.net.error_texts import session_ttl_limits
 
 LOCK_KEY: Final = ".lock"
 WAIT_S: Final = 15.0

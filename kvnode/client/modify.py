@@ -13,8 +13,8 @@ from weakref import WeakValueDictionary
 
 from kvnode.client.client import KvnodeClient
 from kvnode.client.results import KVPair
+from kvnode.common.net.backoff import Backoff
 from kvnode.errors import NotNow
-from kvnode.net.backoff import Backoff
 
 T = TypeVar("T")
 

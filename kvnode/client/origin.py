@@ -22,8 +22,8 @@ from yarl import URL
 
 from kvnode.client.results import Answer
 from kvnode.client.routes import Reply, display_url
+from kvnode.common.net.error_texts import names_missing_object, reason_of_response
 from kvnode.errors import Reason
-from kvnode.net.error_texts import names_missing_object, reason_of_response
 
 T = TypeVar("T")
 

@@ -26,6 +26,8 @@ from kvnode.client.planning.sources import (
 from kvnode.client.results import KVPair, expecting, parse_object
 from kvnode.client.routes import kv_path
 from kvnode.client.write_log import Write, read_log
+from kvnode.common.limits import text_bytes
+from kvnode.common.net.error_texts import executed_at
 from kvnode.errors import (
     BadPlan,
     BadRequest,
@@ -35,8 +37,6 @@ from kvnode.errors import (
     StalePlan,
     ValueTooLarge,
 )
-from kvnode.limits import text_bytes
-from kvnode.net.error_texts import executed_at
 
 _ATTEMPTS: Final = 10
 """How often a write is tried while harmless changes, such as new locks, keep overtaking it."""

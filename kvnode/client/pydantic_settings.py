@@ -20,9 +20,9 @@ from typing import Any, Literal, get_args, get_origin
 from kvnode.client.concurrency.runtime import LOG
 from kvnode.client.live_config import LiveConfig
 from kvnode.client.sync import SyncKvnodeClient
-from kvnode.formats.items import Item
-from kvnode.formats.names import unescape
-from kvnode.formats.trees import (
+from kvnode.common.formats.items import Item
+from kvnode.common.formats.names import unescape
+from kvnode.common.formats.trees import (
     CapitalizedBoolean,
     is_placeholder,
     merge,

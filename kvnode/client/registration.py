@@ -38,6 +38,7 @@ from kvnode.client.routes import Query, Reply, milliseconds, path_segment, strin
 from kvnode.client.upkeep.loop_monitor import LoopProbe
 from kvnode.client.upkeep.shared_instance import AcknowledgedHeartbeat, SharedInstance
 from kvnode.client.upkeep.watching import ATTEMPT_S, RETRY_S
+from kvnode.common.net.error_texts import is_record_missing
 from kvnode.errors import (
     BadRequest,
     ForeignResponse,
@@ -46,7 +47,6 @@ from kvnode.errors import (
     Timeout,
     TransactionFailed,
 )
-from kvnode.net.error_texts import is_record_missing
 
 _CLUSTER_NODE: Final = "_cluster"
 """The catalog node of the instances that were registered through the cluster's address."""

@@ -14,8 +14,8 @@ from yarl import URL
 
 from kvnode.client.durations import Duration, seconds
 from kvnode.client.environment import split_addresses
+from kvnode.common.text.decoding import trim
 from kvnode.errors import BadRequest
-from kvnode.text.decoding import trim
 
 Consistency = Literal["default", "consistent", "stale"]
 Query = Sequence[tuple[str, str]]

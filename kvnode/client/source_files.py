@@ -7,10 +7,10 @@ import warnings
 from collections.abc import Sequence
 from pathlib import Path
 
-from kvnode.formats import FileFormat, Item
-from kvnode.formats.inputs import check_scopes, read_path
-from kvnode.formats.options import IniDialect, ReadOptions, Variables
-from kvnode.formats.trees import combine
+from kvnode.common.formats import FileFormat, Item
+from kvnode.common.formats.inputs import check_scopes, read_path
+from kvnode.common.formats.options import IniDialect, ReadOptions, Variables
+from kvnode.common.formats.trees import combine
 
 
 def read_files(

@@ -39,7 +39,7 @@ class ClientTls:
             BadRequest: A file cannot be used. The message names it.
         """
         # Imported here, because it is slow and http:// does not need it.
-        from kvnode.tls.ssl_context import trusting_context
+        from kvnode.common.tls.ssl_context import trusting_context
 
         if self.key_file and not self.cert_file:
             raise BadRequest("a client key requires its certificate")
@@ -107,7 +107,7 @@ def _no_password() -> str:
 
 
 def _describe(error: OSError) -> str:
-    from kvnode.tls.ssl_context import PEM_ADVICE, describe_error
+    from kvnode.common.tls.ssl_context import PEM_ADVICE, describe_error
 
     is_format_error = isinstance(error, ssl.SSLError) and error.reason != "KEY_VALUES_MISMATCH"
     return f"{describe_error(error)}; {PEM_ADVICE}" if is_format_error else describe_error(error)

@@ -17,14 +17,14 @@ from typing import Final
 
 import structlog
 
-from kvnode.agent import run_agent
-from kvnode.agent.process import Process
-from kvnode.config import load
+from kvnode.common.process.launcher import die_with_parent
 from kvnode.embedded.protocol import FLAGS_VARIABLE, STOP, STOP_AFTER_QUORUM, StatusReport
 from kvnode.errors import KvnodeError
-from kvnode.process.launcher import die_with_parent
-from kvnode.replica.futures import catch_up
-from kvnode.replica.replica import Replica
+from kvnode.server.agent import run_agent
+from kvnode.server.agent.process import Process
+from kvnode.server.config import load
+from kvnode.server.replication.replica.futures import catch_up
+from kvnode.server.replication.replica.replica import Replica
 
 _LOG: Final = structlog.get_logger("kvnode.embedded")
 _VALID_FRACTION: Final = 0.8

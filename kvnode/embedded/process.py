@@ -19,12 +19,12 @@ from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from typing import Any, Final
 
+from kvnode.common.net.backoff import Backoff
+from kvnode.common.process.launcher import launch
 from kvnode.embedded.protocol import ALIVE, FLAGS_VARIABLE, STOP, STOP_AFTER_QUORUM, StatusReport
 from kvnode.embedded.settings import NodeSettings, client_url
 from kvnode.embedded.workers import WorkersFile
 from kvnode.errors import NodeFailed
-from kvnode.net.backoff import Backoff
-from kvnode.process.launcher import launch
 
 FROZEN_AFTER_S: Final = 30.0
 """The default silence of an application after which its node transfers the leadership."""

@@ -7,9 +7,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from kvnode.client import ClientTls
-from kvnode.config import Config, LoadedConfig, SettingError, load
-from kvnode.config.loading import load_with_errors
-from kvnode.net.addresses import Address, listen_hosts, parse_address
+from kvnode.common.net.addresses import Address, listen_hosts, parse_address
+from kvnode.server.config import Config, LoadedConfig, SettingError, load
+from kvnode.server.config.loading import load_with_errors
 
 
 class NodeSettings(NamedTuple):

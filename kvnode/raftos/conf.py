@@ -12,15 +12,15 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final
 
-from kvnode.config import SETTINGS, Config
-from kvnode.config.protections import has_peer_tls, is_loopback
+from kvnode.common.net.addresses import parse_address
 from kvnode.embedded.process import FROZEN_AFTER_S
 from kvnode.embedded.settings import NodeSettings, node_settings
 from kvnode.errors import SettingError
-from kvnode.net.addresses import parse_address
 from kvnode.raftos.cryptors import DummyCryptor
 from kvnode.raftos.log import logger
 from kvnode.raftos.serializers import MessagePackSerializer
+from kvnode.server.config import SETTINGS, Config
+from kvnode.server.config.protections import has_peer_tls, is_loopback
 
 config: Final = SimpleNamespace(
     log_path="/var/log/raftos/",

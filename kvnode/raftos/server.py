@@ -10,10 +10,10 @@ from typing import Any, ClassVar, Final
 from kvnode.client import KvnodeClient
 from kvnode.client.concurrency import callbacks
 from kvnode.client.durations import seconds
+from kvnode.common.net.addresses import parse_address
 from kvnode.embedded.process import POLL_S, NodeProcess
 from kvnode.embedded.settings import client_options
 from kvnode.errors import NodeFailed
-from kvnode.net.addresses import parse_address
 from kvnode.raftos.conf import config, settings_of
 
 _REGISTER_WAIT_S: Final = 30.0

@@ -1,9 +1,9 @@
-// Bundles the web UI's third-party libraries and their licences into kvnode/ui. Run it with `make editor`.
+// Bundles the web UI's third-party libraries and their licences into kvnode/server/api/ui. Run it with `make editor`.
 
 import { build } from "esbuild";
 import { copyFile, readFile, writeFile } from "node:fs/promises";
 
-const UI = "../../kvnode/ui";
+const UI = "../../kvnode/server/api/ui";
 
 // Writes the packages' names and versions, grouped by licence text.
 async function writeLicences(path, packages) {

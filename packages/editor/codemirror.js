@@ -1,4 +1,4 @@
-// The parts of CodeMirror that kvnode/ui/code-editor.js uses.
+// The parts of CodeMirror that kvnode/server/api/ui/code-editor.js uses.
 export { defaultKeymap, history, historyKeymap, insertNewline, isolateHistory } from "@codemirror/commands";
 export { jsonLanguage } from "@codemirror/lang-json";
 export { yamlLanguage } from "@codemirror/lang-yaml";

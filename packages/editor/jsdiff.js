@@ -1,2 +1,2 @@
-// The parts of jsdiff that kvnode/ui/diff.js uses.
+// The parts of jsdiff that kvnode/server/api/ui/diff.js uses.
 export { diffArrays, diffWordsWithSpace } from "diff";

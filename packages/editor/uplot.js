@@ -1,2 +1,2 @@
-// The chart library of kvnode/ui/chart.js.
+// The chart library of kvnode/server/api/ui/chart.js.
 export { default as uPlot } from "uplot";

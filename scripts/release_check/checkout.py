@@ -19,8 +19,8 @@ from scripts.release_check.installation import run, try_node
 _SUFFIX: Final = sysconfig.get_config_var("EXT_SUFFIX")
 LEFTOVERS: Final = (
     f"0123456789abcdef0123__mypyc{_SUFFIX}",
-    f"kvnode/raft/log{_SUFFIX}",
-    f"kvnode/raft/types{_SUFFIX}",  # a module that is no longer compiled
+    f"kvnode/server/core/raft/log{_SUFFIX}",
+    f"kvnode/server/core/raft/types{_SUFFIX}",  # a module that is no longer compiled
 )
 _LEFTOVER_CONTENT: Final = b"from an earlier build"
 

@@ -60,7 +60,7 @@ def run(cluster_of_one: str) -> Run:
 @pytest.fixture
 def counted_bench(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make ``kvnode bench`` count readings of its clock as milliseconds, so that its work is fixed."""
-    monkeypatch.setattr("kvnode.bench.load.monotonic", itertools.count(1, 0.001).__next__)
+    monkeypatch.setattr("kvnode.cli.bench.load.monotonic", itertools.count(1, 0.001).__next__)
     monkeypatch.setattr("kvnode.cli.benchmarking.progress._INTERVAL_S", 0.002)
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.cli.container_probe import probe, settings_of
-from kvnode.config import load
+from kvnode.server.config import load
 
 
 @pytest.mark.parametrize("command", [b"kvnode\0status\0", b"vault\0agent\0"])

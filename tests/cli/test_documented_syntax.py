@@ -16,9 +16,9 @@ import typer
 import typer.main
 
 from kvnode.cli.app import app
-from kvnode.config.flags import read_flags
-from kvnode.config.notices import ConfigNotices
 from kvnode.errors import SettingError
+from kvnode.server.config.flags import read_flags
+from kvnode.server.config.notices import ConfigNotices
 from scripts.cli_docs import all_examples
 from tests.support.procedures import BLOCK
 

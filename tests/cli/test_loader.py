@@ -12,15 +12,15 @@ pytestmark = pytest.mark.slow
 
 HEAVY = {
     "aiohttp", "rich", "structlog", "cryptography", "rocksdict", "msgpack",
-    "kvnode.agent", "kvnode.backup", "kvnode.config", "kvnode.http", "kvnode.kubernetes", "kvnode.raft",
-    "kvnode.replica", "kvnode.store", "kvnode.tls", "kvnode.transport",
+    "kvnode.server", "kvnode.common.tls",
 }  # fmt: skip
 
 QUICK = {
     "kvnode", "kvnode.cli", "kvnode.cli.formatting", "kvnode.cli.hints", "kvnode.cli.main",
     "kvnode.cli.fast_start.commands",
     "kvnode.cli.fast_start", "kvnode.cli.fast_start.request", "kvnode.cli.streams", "kvnode.errors",
-    "kvnode.client", "kvnode.client.environment", "kvnode.text", "kvnode.text.decoding",
+    "kvnode.client", "kvnode.client.environment",
+    "kvnode.common", "kvnode.common.text", "kvnode.common.text.decoding",
     "kvnode.cli.splitter", "kvnode.client.wording", "kvnode.cli.fast_start.key_api",
 }  # fmt: skip
 """All modules outside the standard library that the fast-start commands import."""

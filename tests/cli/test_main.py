@@ -19,7 +19,7 @@ from kvnode.cli.app import app
 from kvnode.cli.children.dev_cluster import DevClusterPlan, agent_argv, make_certificates, urls
 from kvnode.cli.commands import agent, dev
 from kvnode.cli.main import main, version_text
-from kvnode.config import SETTINGS, SettingError
+from kvnode.server.config import SETTINGS, SettingError
 
 
 def test_version_begins_with_kvnodes_version() -> None:

@@ -15,8 +15,8 @@ from typer.testing import CliRunner, Result
 
 from kvnode.cli.app import app
 from kvnode.client import KvnodeClient, SyncKvnodeClient
+from kvnode.common.process.launcher import without_settings
 from kvnode.errors import KvnodeError
-from kvnode.process.launcher import without_settings
 from tests.cli.proxy import proxied
 from tests.cli.shared_nodes import MANAGEMENT
 from tests.support.consul import find_consul

@@ -13,8 +13,8 @@ from kvnode.client.holding import LockBusy
 from kvnode.client.locks import LOCK_DELAY_PAUSE_S, LOCK_FLAGS, Lease, Mutex
 from kvnode.client.network.requester import Requester
 from kvnode.errors import BadRequest, Timeout
-from kvnode.replica.locks import queues
-from kvnode.store.commands.sessions import KvPut
+from kvnode.server.core.store.commands.sessions import KvPut
+from kvnode.server.replication.replica.locks import queues
 from tests.support.server import start as start
 
 
@@ -131,7 +131,9 @@ async def test_lock_without_a_wait_succeeds_only_if_it_is_free(start, name, valu
 @pytest.fixture
 def server_without_queues(monkeypatch) -> None:
     """Make the server ignore ``queue``, as Consul does if a client's addresses include it."""
-    monkeypatch.setattr("kvnode.http.routes.keys.kv_parameters.queued", lambda write, *_: write)
+    monkeypatch.setattr(
+        "kvnode.server.api.http.routes.keys.kv_parameters.queued", lambda write, *_: write
+    )
 
 
 @pytest.mark.interpreted

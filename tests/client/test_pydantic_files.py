@@ -15,7 +15,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from kvnode.client import LiveConfig, SyncKvnodeClient
-from kvnode.formats import read
+from kvnode.common.formats import read
 
 pytestmark = pytest.mark.slow  # pydantic is slow to import
 EXAMPLES = settings(max_examples=40, deadline=None, suppress_health_check=list(HealthCheck))

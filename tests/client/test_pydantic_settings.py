@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kvnode.client import SyncKvnodeClient
-from kvnode.formats import read
+from kvnode.common.formats import read
 
 
 @pytest.mark.slow  # pydantic is slow to import

@@ -11,8 +11,8 @@ import pytest
 
 from kvnode.client import KvnodeClient
 from kvnode.client.routes import Reply
+from kvnode.common.net.error_codes import REASON_HEADER
 from kvnode.errors import KvnodeError, NoLeader, Reason, Timeout, TransactionFailed
-from kvnode.net.error_codes import REASON_HEADER
 
 LONG_BATCH = b'[{"Key": "a", "Index": 0, "Value": "%b"}]' % b64encode(bytes(600_000))
 

@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from kvnode.catalog.ownership import Ownership
 from kvnode.client import KvnodeClient
 from kvnode.client.routes import Outgoing, Reply
 from kvnode.errors import PeerUnreachable, Timeout
-from kvnode.http import HttpSettings
+from kvnode.server.api.http import HttpSettings
+from kvnode.server.core.catalog.ownership import Ownership
 from tests.support.replicas import ObservedReplica
 from tests.support.server import HttpNode
 from tests.support.waiting import until

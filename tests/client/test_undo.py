@@ -16,7 +16,7 @@ from kvnode.client import Applied, KvnodeClient, Source, SyncKvnodeClient, compa
 from kvnode.client.differences import LOCK_FLAGS, SEMAPHORE_FLAGS
 from kvnode.client.routes import Reply
 from kvnode.errors import BadRequest, Compacted, Conflict, PeerUnreachable, Timeout, ValueTooLarge
-from kvnode.store.commands.kv import KvSet
+from kvnode.server.core.store.commands.kv import KvSet
 from tests.support.replicas import ObservedReplica
 from tests.support.server import HttpNode
 from tests.support.waiting import until

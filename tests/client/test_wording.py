@@ -15,8 +15,8 @@ from kvnode.cli.main import main
 from kvnode.client import SyncKvnodeClient
 from kvnode.client.failures import error_from_response
 from kvnode.client.wording import ADVICE, command_line_advice
+from kvnode.common.net.error_codes import REASON_HEADER
 from kvnode.errors import BadRequest
-from kvnode.net.error_codes import REASON_HEADER
 
 ROOT = Path(kvnode.__file__).parent
 UNREACHABLE = (
@@ -51,7 +51,7 @@ def test_every_advice_of_the_server_has_other_words() -> None:
     of_http = re.compile(r"(^|[ (])\?[a-z]|\b(GET|PUT|POST|DELETE) /")
     left = [
         message
-        for message in strings_in("http/**/*.py", "errors.py")
+        for message in strings_in("server/api/http/**/*.py", "errors.py")
         if of_http.search(message) and not any(mark in message for mark in UNREACHABLE + REWORDED)
     ]
     assert left == []

@@ -13,9 +13,9 @@ from uuid import uuid4
 
 import pytest
 
+from kvnode.common.tls.authority import make_ca, make_certificate
 from kvnode.embedded import Node, SyncNode
 from kvnode.errors import NodeFailed
-from kvnode.tls.authority import make_ca, make_certificate
 from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.integration

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from kvnode.config import Config
 from kvnode.embedded.settings import node_settings
 from kvnode.errors import SettingError
+from kvnode.server.config import Config
 
 
 def config(address: str = "", peers: Any = (), environ: Any = (), **settings: Any) -> Config:

@@ -8,14 +8,14 @@ import time
 from contextlib import AsyncExitStack
 from functools import partial
 
-from kvnode.agent.checks.runner import CheckRunner
-from kvnode.agent.tasks.background import background
-from kvnode.agent.tasks.cluster_address import Handover, report_endless_locks
-from kvnode.catalog.ownership import Ownership
-from kvnode.diagnosis import analyze
-from kvnode.http import HttpSettings
-from kvnode.net.documents.nodes import NodeStatus, parse_nodes
-from kvnode.replica.futures import wait_for
+from kvnode.common.diagnosis import analyze
+from kvnode.common.net.documents.nodes import NodeStatus, parse_nodes
+from kvnode.server.agent.checks.runner import CheckRunner
+from kvnode.server.agent.tasks.background import background
+from kvnode.server.agent.tasks.cluster_address import Handover, report_endless_locks
+from kvnode.server.api.http import HttpSettings
+from kvnode.server.core.catalog.ownership import Ownership
+from kvnode.server.replication.replica.futures import wait_for
 from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
 from tests.support.server import HttpNode

@@ -21,20 +21,26 @@ from types import ModuleType
 from typing import Any
 
 from kvnode import __version__
-from kvnode.feature_levels import LEVEL, LEVEL_FLOOR
-from kvnode.ports import Done
-from kvnode.replica import codec
-from kvnode.replica.replica import Replica
-from kvnode.replica.settings import ReplicaSettings
-from kvnode.scheduling.steps import finish
-from kvnode.store.commands.base import Command
-from kvnode.store.results import Result
+from kvnode.common.scheduling.steps import finish
+from kvnode.server.core.feature_levels import LEVEL, LEVEL_FLOOR
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.results import Result
+from kvnode.server.replication.ports import Done
+from kvnode.server.replication.replica import codec
+from kvnode.server.replication.replica.replica import Replica
+from kvnode.server.replication.replica.settings import ReplicaSettings
 from tests.support.network import over_the_wire
 from tests.support.released import PREVIOUS, tree
 
 SEAMS = ("errors", "ports", "raft.types", "raft.messages")
 """Modules that both builds share. Changes to them must be backward compatible."""
 
+_GROUPS = {
+    "errors": "",
+    "raft": "server.core.",
+    **dict.fromkeys(("disk", "ports", "replica", "space", "transport"), "server.replication."),
+}
+"""The places of the packages in the working tree. The previous release has them at its top level."""
 _IMPORT = re.compile(rb"^(\s*(?:from|import) )kvnode\b", re.MULTILINE)
 
 
@@ -48,8 +54,9 @@ class Build:
         self.is_current = package == "kvnode"
 
     def module(self, name: str) -> ModuleType:
-        """Import a module by its name within the package, such as ``disk.journal``."""
-        return import_module(f"{self.package}.{name}")
+        """Import a module by its name from its package on, such as ``disk.journal``."""
+        group = _GROUPS[name.partition(".")[0]] if self.is_current else ""
+        return import_module(f"{self.package}.{group}{name}")
 
     @property
     def replica(self) -> Callable[..., Replica]:
@@ -100,7 +107,7 @@ CURRENT = Build("kvnode", __version__, LEVEL)
 PREVIOUS_BUILD = Build("kvnode_previous", PREVIOUS, LEVEL_FLOOR)
 sys.meta_path.insert(0, _Finder(PREVIOUS_BUILD))
 for _name in SEAMS:
-    sys.modules[f"{PREVIOUS_BUILD.package}.{_name}"] = import_module(f"kvnode.{_name}")
+    sys.modules[f"{PREVIOUS_BUILD.package}.{_name}"] = CURRENT.module(_name)
 
 
 @cache

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from kvnode.replica.settings import ReplicaSettings
+from kvnode.server.replication.replica.settings import ReplicaSettings
 from tests.support import mistakes
 from tests.support.cluster import Machine, SimulatedCluster
 

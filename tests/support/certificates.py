@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.tls.authority import CertificatePair, make_ca, make_certificate
+from kvnode.common.tls.authority import CertificatePair, make_ca, make_certificate
 
 HOSTS = ("127.0.0.1", "localhost", "*.kvnode.test.svc.cluster.local")
 

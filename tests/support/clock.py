@@ -177,7 +177,7 @@ class LoopWorld(World):
 
 
 class NodeClock:
-    """Implements ``kvnode.ports.Scheduler`` for one simulated process."""
+    """Implements ``kvnode.server.replication.ports.Scheduler`` for one simulated process."""
 
     def __init__(self, world: World, name: str, rate: float = 1.0, start: float = 0.0) -> None:
         self.world = world

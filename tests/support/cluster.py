@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from kvnode.feature_levels import LEVEL
-from kvnode.ports import Done
-from kvnode.replica.settings import ReplicaSettings
-from kvnode.store.commands.base import Command
+from kvnode.server.core.feature_levels import LEVEL
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.replication.ports import Done
+from kvnode.server.replication.replica.settings import ReplicaSettings
 from tests.support.clock import World, derive
 from tests.support.machine import CLUSTER, Completion, Machine
 from tests.support.network import Network, NetworkConditions

@@ -1,6 +1,6 @@
 """A simulated file system that loses unsynced data, for testing the real disk code.
 
-``SimDisk`` implements the contract in ``kvnode.disk.files``. It tracks both the state that the process
+``SimDisk`` implements the contract in ``disk.files``. It tracks both the state that the process
 sees and the durable state. For a file, it keeps the synced bytes and every unsynced version of each
 512-byte sector. For a directory, it keeps the synced entries and every unsynced change. On ``crash``,
 each unsynced sector, directory change and file size independently takes a random one of its possible
@@ -16,8 +16,8 @@ import random
 from collections import Counter
 from collections.abc import Callable, Iterator
 
-from kvnode.disk.files import SECTOR, File
 from kvnode.errors import DiskFailed, DiskFull
+from kvnode.server.replication.disk.files import SECTOR, File
 
 DATA = "/d"
 """The data directory, which exists on every new disk."""

@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from unittest import mock
 
-from kvnode.disk.rocks import file_check, options
+from kvnode.server.replication.disk.rocks import file_check, options
 
 
 def newest_file(directory: Path, pattern: str) -> Path:

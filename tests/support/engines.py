@@ -6,8 +6,8 @@ import copy
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any
 
-from kvnode.scheduling.steps import Steps
-from kvnode.store.engine import Erasure, Obstacle, Rows, StagedBatch, Write
+from kvnode.common.scheduling.steps import Steps
+from kvnode.server.core.store.engine import Erasure, Obstacle, Rows, StagedBatch, Write
 from tests.support.disk import SimDisk
 from tests.support.store.memory import (
     MemoryEngine,

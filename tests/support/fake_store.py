@@ -13,7 +13,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from yarl import URL
 
-from kvnode.bench.plan import BenchPlan, Operation
+from kvnode.cli.bench.plan import BenchPlan, Operation
 
 Override = Callable[[web.Request, dict[str, bytes]], web.Response | None]
 """Returns a response in place of the store's, or None to let the store handle the request."""
@@ -22,9 +22,9 @@ Override = Callable[[web.Request, dict[str, bytes]], web.Response | None]
 @pytest.fixture(autouse=True)
 async def bench_clock(virtual_time: None, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("load", "client"):
-        monkeypatch.setattr(f"kvnode.bench.{module}.monotonic", asyncio.get_running_loop().time)
-    monkeypatch.setattr("kvnode.bench.lateness.thread_time", lambda: 0.0)
-    monkeypatch.setattr("kvnode.bench.lateness.cpu_wait_s", lambda: 0.0)
+        monkeypatch.setattr(f"kvnode.cli.bench.{module}.monotonic", asyncio.get_running_loop().time)
+    monkeypatch.setattr("kvnode.cli.bench.lateness.thread_time", lambda: 0.0)
+    monkeypatch.setattr("kvnode.cli.bench.lateness.cpu_wait_s", lambda: 0.0)
 
 
 class FakeStore:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from kvnode.raft.types import SnapshotMeta
+from kvnode.server.core.raft.types import SnapshotMeta
 from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.store.checks import check
 

@@ -39,7 +39,13 @@ _CLONE_NEWNET: Final = 0x40000000
 _ANSWER_BYTES: Final = 16
 _SHAPING: Final = ("PYTHON", "SSL_", "MALLOC_")
 """Prefixes of the variables that Python, its modules and the C library read at startup."""
-_READ: Final = ("uvloop", "kvnode.cli.main", "kvnode.cli.commands.agent", "kvnode.agent")
+_READ: Final = (
+    "uvloop",
+    "kvnode.cli.main",
+    "kvnode.cli.commands.agent",
+    "kvnode.server.agent",
+    "kvnode.agent",
+)
 """The modules that the launcher imports in advance."""
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 

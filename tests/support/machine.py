@@ -10,27 +10,27 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from kvnode.disk.identity import StoredIdentity, read_identity, write_identity
-from kvnode.disk.journal import Operation, Reset, Save, open_journal
-from kvnode.disk.quarantine import quarantine_corrupt_data
-from kvnode.disk.scrub import scrub_log
 from kvnode.errors import KvnodeError, MustStop
-from kvnode.feature_levels import LEVEL
-from kvnode.features import RELEASES
-from kvnode.ports import Hello, IdentityRecord, Recovered, ScaleSource
-from kvnode.raft.messages import Message
-from kvnode.raft.types import Entry, HardState, Member, NodeId, Term
-from kvnode.replica.codec import encode
-from kvnode.replica.facade import Consistency
-from kvnode.replica.membership.joining.bootstrap import first_entries
-from kvnode.replica.replica import Replica
-from kvnode.replica.settings import ReplicaSettings
-from kvnode.space.thresholds import Thresholds
-from kvnode.space.volume import Volume
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.cluster import RaiseLevel
-from kvnode.store.commands.kv import KvSet
-from kvnode.transport.handshake import PROTOCOL
+from kvnode.server.core.feature_levels import LEVEL
+from kvnode.server.core.features import RELEASES
+from kvnode.server.core.raft.messages import Message
+from kvnode.server.core.raft.types import Entry, HardState, Member, NodeId, Term
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.cluster import RaiseLevel
+from kvnode.server.core.store.commands.kv import KvSet
+from kvnode.server.replication.disk.identity import StoredIdentity, read_identity, write_identity
+from kvnode.server.replication.disk.journal import Operation, Reset, Save, open_journal
+from kvnode.server.replication.disk.quarantine import quarantine_corrupt_data
+from kvnode.server.replication.disk.scrub import scrub_log
+from kvnode.server.replication.ports import Hello, IdentityRecord, Recovered, ScaleSource
+from kvnode.server.replication.replica.codec import encode
+from kvnode.server.replication.replica.facade import Consistency
+from kvnode.server.replication.replica.membership.joining.bootstrap import first_entries
+from kvnode.server.replication.replica.replica import Replica
+from kvnode.server.replication.replica.settings import ReplicaSettings
+from kvnode.server.replication.space.thresholds import Thresholds
+from kvnode.server.replication.space.volume import Volume
+from kvnode.server.replication.transport.handshake import PROTOCOL
 from tests.support.builds import CURRENT
 from tests.support.clock import NodeClock, derive
 from tests.support.disk import DATA, SimDisk

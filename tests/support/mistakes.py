@@ -6,10 +6,10 @@ from dataclasses import replace
 from typing import Any
 from unittest import mock
 
-from kvnode.agent.failure import disaster_recovery
-from kvnode.disk.journal import open_journal
-from kvnode.replica.state.recovery import recover as recover_from_crash
-from kvnode.store.commands.kv import KvSet
+from kvnode.server.agent.failure import disaster_recovery
+from kvnode.server.core.store.commands.kv import KvSet
+from kvnode.server.replication.disk.journal import open_journal
+from kvnode.server.replication.replica.state.recovery import recover as recover_from_crash
 from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.disk import DATA
 

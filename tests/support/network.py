@@ -1,6 +1,6 @@
-"""The simulated network: an implementation of ``kvnode.ports.Transport`` on virtual time.
+"""The simulated network: an implementation of ``kvnode.server.replication.ports.Transport`` on virtual time.
 
-It models ``kvnode.transport`` over TCP and uses the same handshake validation. Each peer has one
+It models ``transport`` over TCP and uses the same handshake validation. Each peer has one
 outgoing connection with an urgent lane and an ordered lane. Requests succeed, fail or have an unknown
 outcome, and snapshot streams have backpressure. A partition stalls frames until it heals, or until the
 connection times out and they are lost.
@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from kvnode.common.net.cluster_ids import are_different
 from kvnode.errors import (
     KvnodeError,
     LocalProtocolError,
@@ -26,17 +27,17 @@ from kvnode.errors import (
     RemoteProtocolError,
     Timeout,
 )
-from kvnode.net.cluster_ids import are_different
-from kvnode.ports import Done, Hello, TransportHandler
-from kvnode.raft.messages import AppendEntries, Message
-from kvnode.raft.types import NodeId, SnapshotMeta
-from kvnode.transport.admission import (
+from kvnode.server.core.raft.messages import AppendEntries, Message
+from kvnode.server.core.raft.types import NodeId, SnapshotMeta
+from kvnode.server.core.wire_limits import FRAME_BYTES_MAX
+from kvnode.server.replication.ports import Done, Hello, TransportHandler
+from kvnode.server.replication.transport.admission import (
     BootTracker,
     check_expected_node,
     obey_rejection,
     removal_applies,
 )
-from kvnode.transport.codec import (
+from kvnode.server.replication.transport.codec import (
     decode_error,
     decode_message,
     decode_meta,
@@ -44,10 +45,15 @@ from kvnode.transport.codec import (
     encode_message,
     encode_meta,
 )
-from kvnode.transport.framing import HEADER_BYTES, RAFT, pack_messages, pack_payload, unpack_frame
-from kvnode.transport.handshake import Greeting, Lane, RefusedFrame, RejectReason
-from kvnode.transport.snapshot_stream import CHUNK_SLACK_BYTES
-from kvnode.wire_limits import FRAME_BYTES_MAX
+from kvnode.server.replication.transport.framing import (
+    HEADER_BYTES,
+    RAFT,
+    pack_messages,
+    pack_payload,
+    unpack_frame,
+)
+from kvnode.server.replication.transport.handshake import Greeting, Lane, RefusedFrame, RejectReason
+from kvnode.server.replication.transport.snapshot_stream import CHUNK_SLACK_BYTES
 from tests.support.clock import Event, NodeClock, World
 
 if TYPE_CHECKING:
@@ -404,7 +410,7 @@ class _Peer:
 
 
 class SimTransport:
-    """Implements ``kvnode.ports.Transport`` for one simulated process."""
+    """Implements ``kvnode.server.replication.ports.Transport`` for one simulated process."""
 
     def __init__(
         self,

@@ -8,11 +8,11 @@ from functools import partial
 from typing import Any
 
 from kvnode.errors import KvnodeError
-from kvnode.feature_levels import LEVEL
-from kvnode.ports import Done
-from kvnode.raft.types import NodeId
-from kvnode.replica.facade import Consistency, ReadView, Status
-from kvnode.store.commands.base import Command
+from kvnode.server.core.feature_levels import LEVEL
+from kvnode.server.core.raft.types import NodeId
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.replication.ports import Done
+from kvnode.server.replication.replica.facade import Consistency, ReadView, Status
 from tests.support.clock import LoopWorld
 from tests.support.cluster import SimulatedCluster
 

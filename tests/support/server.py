@@ -11,8 +11,8 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from kvnode.http import HttpContext, HttpServer, HttpSettings
-from kvnode.tls.contexts import TlsFiles, build
+from kvnode.common.tls.contexts import TlsFiles, build
+from kvnode.server.api.http import HttpContext, HttpServer, HttpSettings
 from tests.support.certificates import Files
 from tests.support.http.endpoint import MANAGEMENT, Endpoint
 from tests.support.http.wire import Wire
@@ -109,8 +109,8 @@ Start = Callable[..., Awaitable[HttpNode]]
 @pytest.fixture
 def short_linger(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the linger time after a half-close, for tests that wait until the connection is released."""
-    monkeypatch.setattr("kvnode.http.server.fast_path.connection.LINGER_S", 0.1)
-    monkeypatch.setattr("kvnode.http.server.fast_path.server._SWEEP_S", 0.02)
+    monkeypatch.setattr("kvnode.server.api.http.server.fast_path.connection.LINGER_S", 0.1)
+    monkeypatch.setattr("kvnode.server.api.http.server.fast_path.server._SWEEP_S", 0.02)
 
 
 @pytest.fixture

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.disk.files import OsFileSystem
-from kvnode.disk.identity import read_identity
-from kvnode.feature_levels import LEVEL
-from kvnode.ports import NEVER_CAUGHT_UP
+from kvnode.server.core.feature_levels import LEVEL
+from kvnode.server.replication.disk.files import OsFileSystem
+from kvnode.server.replication.disk.identity import read_identity
+from kvnode.server.replication.ports import NEVER_CAUGHT_UP
 from tests.support.processes import Cluster, Node
 
 MIB = 64

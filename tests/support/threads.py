@@ -12,10 +12,10 @@ import random
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from kvnode.disk.journal import REST_S, JournalCore, Operation
 from kvnode.errors import InvariantBroken, KvnodeError
-from kvnode.ports import Done, LogBase
-from kvnode.raft.types import Entry, HardState
+from kvnode.server.core.raft.types import Entry, HardState
+from kvnode.server.replication.disk.journal import REST_S, JournalCore, Operation
+from kvnode.server.replication.ports import Done, LogBase
 from tests.support.disk import SimCrash
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ class _Thread:
 
 
 class SimJournal(_Thread):
-    """Implements ``kvnode.ports.Journal``."""
+    """Implements ``kvnode.server.replication.ports.Journal``."""
 
     def __init__(self, machine: Machine, core: JournalCore) -> None:
         super().__init__(machine)
@@ -170,7 +170,7 @@ class SimJournal(_Thread):
 
 
 class SimWorker(_Thread):
-    """Implements ``kvnode.ports.Worker``."""
+    """Implements ``kvnode.server.replication.ports.Worker``."""
 
     submit_error: KvnodeError | None = None
     """If set, jobs fail with this error instead of running."""

@@ -8,12 +8,12 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from kvnode.errors import KvnodeError
-from kvnode.feature_levels import LEVEL
-from kvnode.ports import Hello
-from kvnode.raft.messages import Message
-from kvnode.raft.types import NodeId, SnapshotMeta
-from kvnode.transport.settings import TransportSettings
-from kvnode.transport.tcp import TcpTransport
+from kvnode.server.core.feature_levels import LEVEL
+from kvnode.server.core.raft.messages import Message
+from kvnode.server.core.raft.types import NodeId, SnapshotMeta
+from kvnode.server.replication.ports import Hello
+from kvnode.server.replication.transport.settings import TransportSettings
+from kvnode.server.replication.transport.tcp import TcpTransport
 from tests.support.waiting import HANG_S, until
 
 QUICK = TransportSettings(

@@ -4,7 +4,7 @@ A Job generates the Secrets, because a random value in a template would change o
 `lookup`). It creates only missing Secrets, so it is idempotent. The CronJob renews the certificate, and the pods reload
 it without a restart.
 
-The Job also stops an upgrade or a reinstall whose default ACLs would lock clients out (kvnode/kubernetes/acl_gate.py).
+The Job also stops an upgrade or a reinstall whose default ACLs would lock clients out (kubernetes/acl_gate.py).
 */ -}}
 {{- if include "kvnode.makesSecrets" . }}
 {{- $name := include "kvnode.named" (list . "secrets" "CronJob") }}

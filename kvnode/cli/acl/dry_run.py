@@ -14,18 +14,18 @@ from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Final
 
-from kvnode.acl import serializers
-from kvnode.acl.models import AuthMethod, Document, Policy, Role, Template, Token, put
-from kvnode.auth.method_config import without_credentials
 from kvnode.cli.acl.objects import id_of, replacing
 from kvnode.cli.acl.text import Item
 from kvnode.client.acl import AclKind
-from kvnode.gocompat.go_json import JsonFields
-from kvnode.http.routes.access import acl_requests, login
-from kvnode.net.api_error import ApiError
-from kvnode.store.acl_indexes import IndexedRows
-from kvnode.store.commands.acl import encode_acl_row
-from kvnode.store.engine import Rows
+from kvnode.common.gocompat.go_json import JsonFields
+from kvnode.common.net.api_error import ApiError
+from kvnode.server.api.auth.method_config import without_credentials
+from kvnode.server.api.http.routes.access import acl_requests, login
+from kvnode.server.core.acl import serializers
+from kvnode.server.core.acl.models import AuthMethod, Document, Policy, Role, Template, Token, put
+from kvnode.server.core.store.acl_indexes import IndexedRows
+from kvnode.server.core.store.commands.acl import encode_acl_row
+from kvnode.server.core.store.engine import Rows
 
 _BODIES: Final[dict[AclKind, str]] = {
     "policy": "Policy",

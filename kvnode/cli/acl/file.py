@@ -13,7 +13,7 @@ from kvnode.cli.cluster import quotas
 from kvnode.cli.inputs import open_seekable
 from kvnode.cli.output import fail, print_message
 from kvnode.client.acl import AclKind
-from kvnode.text.decoding import decode_text, trim
+from kvnode.common.text.decoding import decode_text, trim
 
 KINDS: Final[dict[str, AclKind]] = {
     "Policies": "policy",
@@ -78,7 +78,7 @@ def _parse(content: bytes, file: str) -> list[Any]:
     looks_like_json = extension == ".json" or text.lstrip().startswith(("{", "["))
     if looks_like_json and extension not in (".yaml", ".yml"):
         raise ValueError(f"it is not JSON: {problem}")
-    from kvnode.formats import yaml_format
+    from kvnode.common.formats import yaml_format
 
     return [_typed(document) for document in yaml_format.load(text)]
 

@@ -124,7 +124,7 @@ def templates(name: str, file: str, variables: Values) -> list[Item]:
             fail("--var must be KEY:VALUE, such as name:api", code=2)
         found.append({"TemplateName": name, "TemplateVariables": {k: v for k, _, v in pairs}})
     if file:
-        from kvnode.config.files import parse_document
+        from kvnode.server.config.files import parse_document
 
         document = parse_document(file_bytes(file), file, "hcl")
         if [key.lower() for key in document] != ["templatedpolicy"]:

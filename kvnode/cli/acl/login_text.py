@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator, Sequence
 
 from kvnode.cli.streams import one_line
-from kvnode.net.documents.acl import LoginExplanationJson, RuleOutcomeJson
+from kvnode.common.net.documents.acl import LoginExplanationJson, RuleOutcomeJson
 
 
 def format_prefixes(prefixes: Sequence[str]) -> str:

@@ -10,7 +10,6 @@ from typing import Annotated, Final, TypeVar
 
 import typer
 
-from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID, READ_ONLY_ID
 from kvnode.cli.acl.text import Item, folded, format_list, format_object
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import ask, emit, emit_json, emit_text, fail, print_message
@@ -18,6 +17,7 @@ from kvnode.cli.streams import is_interactive
 from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
 from kvnode.errors import KvnodeError, Reason
+from kvnode.server.core.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID, READ_ONLY_ID
 
 T = TypeVar("T")
 _UUID_LENGTH: Final = 36
@@ -87,8 +87,8 @@ def id_of(kind: AclKind, item: Item) -> str:
 
 def warn_about_rules(kind: AclKind, fields: Item) -> None:
     """Print a warning if a rule of a policy or template has a pattern that is matched literally."""
-    from kvnode.acl.advice import warning_for  # slow to import
-    from kvnode.acl.rules import parse_stored_rules
+    from kvnode.server.core.acl.advice import warning_for  # slow to import
+    from kvnode.server.core.acl.rules import parse_stored_rules
 
     is_template = kind == "templated-policy"
     name, text = map(fields.get, ("TemplateName", "Template") if is_template else ("Name", "Rules"))

@@ -18,7 +18,6 @@ from functools import partial
 from itertools import groupby, islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from kvnode.acl.builtin import ANONYMOUS_ID, HIDDEN
 from kvnode.cli.acl.file import KINDS, AclFile
 from kvnode.cli.acl.login_advice import warn_about_binding, warn_about_provider
 from kvnode.cli.acl.objects import asking_before_lockout, id_of, replacing, warn_about_rules
@@ -30,8 +29,9 @@ from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import print_message
 from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
+from kvnode.common.net.error_texts import unusable_token
 from kvnode.errors import BadRequest, PermissionDenied
-from kvnode.net.error_texts import unusable_token
+from kvnode.server.core.acl.builtin import ANONYMOUS_ID, HIDDEN
 
 if TYPE_CHECKING:
     from kvnode.cli.acl.dry_run import DryRun

@@ -15,8 +15,8 @@ from typing import Final
 from kvnode.cli.acl.text import Item
 from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
+from kvnode.common.net.documents.nodes import parse_nodes
 from kvnode.errors import KvnodeError
-from kvnode.net.documents.nodes import parse_nodes
 
 _ID_LENGTH: Final = 8
 """A recovery only appends to a cluster's ID, so it keeps this many characters at the start."""

@@ -10,7 +10,7 @@ from typing import Any, Final, cast
 
 from kvnode.cli.streams import one_line
 from kvnode.client.acl import AclKind
-from kvnode.net.documents.acl import GrantsJson, ServiceIdentityJson, TemplateLinkJson
+from kvnode.common.net.documents.acl import GrantsJson, ServiceIdentityJson, TemplateLinkJson
 
 Item = dict[str, Any]
 """An ACL object of any kind. If a user wrote it, its fields may be unknown or have any case."""

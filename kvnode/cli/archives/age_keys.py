@@ -9,11 +9,11 @@ from typing import Annotated, Final, TypeVar
 
 import typer
 
-from kvnode.backup import encryption
-from kvnode.backup.encryption import Identity, Recipient
 from kvnode.cli.inputs import path, standard_input
 from kvnode.cli.output import fail
-from kvnode.text.decoding import trim
+from kvnode.common.text.decoding import trim
+from kvnode.server.api.backup import encryption
+from kvnode.server.api.backup.encryption import Identity, Recipient
 
 T = TypeVar("T")
 

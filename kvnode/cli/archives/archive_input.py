@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import IO, Final
 
-from kvnode.backup import encryption
 from kvnode.cli.archives.age_keys import IDENTITY_VARIABLE, IdentityFiles
 from kvnode.cli.archives.archive_folder import is_source_name
 from kvnode.cli.archives.object_store import SCHEME, Archives
@@ -16,6 +15,7 @@ from kvnode.cli.inputs import open_seekable
 from kvnode.cli.output import fail, print_message
 from kvnode.cli.progress import progress
 from kvnode.errors import BadArchive
+from kvnode.server.api.backup import encryption
 
 TRANSFER_S: Final = 600.0
 

@@ -7,14 +7,14 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import IO, Final
 
-from kvnode.backup.archive import state as records
-from kvnode.backup.archive.container import open_container
-from kvnode.backup.archive.state import Fields, Reader, number, raw_bytes, text
 from kvnode.client.differences import Source
 from kvnode.client.results import KVPair
+from kvnode.common.gocompat.go_text import INT64_MAX, format_duration
+from kvnode.common.gocompat.scopes import require_mergeable
 from kvnode.errors import BadArchive
-from kvnode.gocompat.go_text import INT64_MAX, format_duration
-from kvnode.gocompat.scopes import require_mergeable
+from kvnode.server.api.backup.archive import state as records
+from kvnode.server.api.backup.archive.container import open_container
+from kvnode.server.api.backup.archive.state import Fields, Reader, number, raw_bytes, text
 
 _STATE_BYTES_MAX: Final = 1 << 40
 

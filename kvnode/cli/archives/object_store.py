@@ -20,9 +20,9 @@ from urllib.parse import urlsplit
 
 from kvnode.cli.archives.archive_folder import PREFIX, Archive, ArchiveFolder, timestamp
 from kvnode.cli.streams import print_message
+from kvnode.common.net.backoff import Backoff
+from kvnode.common.text.decoding import BYTE_ORDER_MARK
 from kvnode.errors import BadRequest, KvnodeError
-from kvnode.net.backoff import Backoff
-from kvnode.text.decoding import BYTE_ORDER_MARK
 
 T = TypeVar("T")
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 from ssl import SSLEOFError, SSLSyscallError, SSLZeroReturnError
 from typing import Final
 
-from kvnode.bench.present_load import PresentLoad
+from kvnode.cli.bench.present_load import PresentLoad
 from kvnode.cli.cluster.clients import cluster_usage
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import fail, print_message

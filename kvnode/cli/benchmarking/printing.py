@@ -10,15 +10,15 @@ from typing import Annotated, Any
 
 import typer
 
-from kvnode.bench.report import render
-from kvnode.bench.summary import (
+from kvnode.cli.bench.report import render
+from kvnode.cli.bench.summary import (
     OPERATION_COLUMNS,
     SERVER_COLUMNS,
     STEP_COLUMNS,
     RunSummary,
     step_rows,
 )
-from kvnode.bench.verdict import Verdict
+from kvnode.cli.bench.verdict import Verdict
 from kvnode.cli.output import Output, emit_json, emit_table, print_message
 
 _LOST_WRITES_PRINTED_MAX = 10

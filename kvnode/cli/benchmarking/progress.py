@@ -7,8 +7,8 @@ import contextlib
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 
-from kvnode.bench.experiment import Experiment
-from kvnode.bench.results import Results
+from kvnode.cli.bench.experiment import Experiment
+from kvnode.cli.bench.results import Results
 from kvnode.cli.output import print_message
 
 _INTERVAL_S = 1.0

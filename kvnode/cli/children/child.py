@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from kvnode.cli.children import child_guard
 from kvnode.cli.children.child_guard import ChildOutcome, Launch
-from kvnode.process import signals
+from kvnode.common.process import signals
 
 KILL_GRACE_S: Final = 5.0
 """Default time between SIGTERM and SIGKILL."""

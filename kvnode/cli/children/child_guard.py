@@ -324,7 +324,7 @@ def _kill(target: int, number: int) -> bool:
 
 
 def _prctl(option: int, value: int) -> None:
-    # Not shared with kvnode.process.launcher: under ``python -I -S``, this script cannot import kvnode.
+    # Not shared with common.process.launcher: under ``python -I -S``, this script cannot import kvnode.
     if IS_LINUX:
         import ctypes
 

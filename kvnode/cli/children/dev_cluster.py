@@ -27,8 +27,8 @@ from pathlib import Path
 from typing import IO
 
 from kvnode.cli.streams import print_message
+from kvnode.common.process.launcher import launch
 from kvnode.errors import KvnodeError
-from kvnode.process.launcher import launch
 
 TOKEN_FILE = "management-token"  # a file name
 _LOCK_FILE = "dev.lock"
@@ -156,7 +156,7 @@ def make_certificates(plan: DevClusterPlan) -> None:
     Raises:
         OSError: A file cannot be written.
     """
-    from kvnode.tls.authority import make_ca, make_certificate, make_secret, write_file
+    from kvnode.common.tls.authority import make_ca, make_certificate, make_secret, write_file
 
     directory = plan.tls_dir
     if (directory / "peer-secret").exists():
@@ -178,7 +178,7 @@ def make_token(plan: DevClusterPlan) -> None:
     Raises:
         OSError: The file cannot be written.
     """
-    from kvnode.tls.authority import write_file
+    from kvnode.common.tls.authority import write_file
 
     if not Path(plan.token_file).exists():
         write_file(Path(plan.token_file), f"{uuid.uuid4()}\n".encode(), private=True)

@@ -11,8 +11,8 @@ from kvnode.cli.children.user_command import Program
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import fail, print_message
 from kvnode.cli.watching.key_watcher import KeyWatcher, exit_on_sigterm
-from kvnode.formats import Item
-from kvnode.scheduling.tasks import racing
+from kvnode.common.formats import Item
+from kvnode.common.scheduling.tasks import racing
 
 Variables = Callable[[Mapping[str, Sequence[Item]]], dict[bytes, bytes]]
 

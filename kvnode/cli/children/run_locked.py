@@ -23,8 +23,8 @@ from kvnode.client.concurrency import runtime
 from kvnode.client.holding import Holding, HoldOptions, Lock, LockBusy, hold_lock
 from kvnode.client.locks import Lease
 from kvnode.client.releasing import CLEAN_UP_S
+from kvnode.common.scheduling.tasks import racing, running
 from kvnode.errors import LockLost, NotNow
-from kvnode.scheduling.tasks import racing, running
 
 NOT_HELD: Final = 1
 UNAVAILABLE: Final = 69

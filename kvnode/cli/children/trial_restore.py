@@ -12,14 +12,14 @@ from pathlib import Path
 from typing import IO, Final, NamedTuple
 from uuid import uuid4
 
-from kvnode.backup.archive import open_container
-from kvnode.backup.archive import state as records
-from kvnode.backup.archive.state import Reader
 from kvnode.client import KvnodeClient
+from kvnode.common.process.launcher import without_settings
 from kvnode.embedded.process import NodeProcess
 from kvnode.embedded.settings import node_settings
 from kvnode.errors import KvnodeError
-from kvnode.process.launcher import without_settings
+from kvnode.server.api.backup.archive import open_container
+from kvnode.server.api.backup.archive import state as records
+from kvnode.server.api.backup.archive.state import Reader
 
 _START_S: Final = 60.0
 _BYTES_MAX: Final = 1 << 40

@@ -9,13 +9,13 @@ from typing import Any, Final
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.formatting import table
 from kvnode.client import KvnodeClient
-from kvnode.errors import BadRequest, Reason
-from kvnode.net.documents.usage import (
+from kvnode.common.net.documents.usage import (
     ClusterAddressJson,
     ClusterTokenJson,
     ClusterUsageJson,
     LoadJson,
 )
+from kvnode.errors import BadRequest, Reason
 
 REQUIRES_KVNODE: Final = "a report of usage requires a kvnode server"
 _LOAD: Final[dict[str, Callable[[LoadJson], float]]] = {

@@ -9,12 +9,12 @@ from typing import Any, Final
 
 from kvnode.cli.connection import ClusterAccess, list_if_available
 from kvnode.client.routes import base_url
-from kvnode.diagnosis import Diagnosis, Problem, analyze
+from kvnode.common.diagnosis import Diagnosis, Problem, analyze
+from kvnode.common.net.documents.nodes import parse_nodes
+from kvnode.common.net.documents.usage import describe_if_full
+from kvnode.common.net.error_texts import parse_readiness
+from kvnode.common.scheduling.tasks import running
 from kvnode.errors import ConnectionRefused, KvnodeError, PermissionDenied, Reason
-from kvnode.net.documents.nodes import parse_nodes
-from kvnode.net.documents.usage import describe_if_full
-from kvnode.net.error_texts import parse_readiness
-from kvnode.scheduling.tasks import running
 
 _ADDRESSES_MAX: Final = 16
 _TLS_REASONS: Final = (

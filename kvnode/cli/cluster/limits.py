@@ -7,8 +7,8 @@ from urllib.parse import quote
 
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient
+from kvnode.common.net.documents.usage import LimitJson
 from kvnode.errors import BadRequest, PermissionDenied, Reason
-from kvnode.net.documents.usage import LimitJson
 
 
 async def list_limits(kv: KvnodeClient) -> list[LimitJson]:

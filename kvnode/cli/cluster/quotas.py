@@ -10,8 +10,8 @@ from urllib.parse import quote
 
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient
+from kvnode.common.net.documents.usage import QuotaJson
 from kvnode.errors import BadRequest, Reason
-from kvnode.net.documents.usage import QuotaJson
 
 Limits = dict[str, int]
 """The limits of one quota by their query parameters, ``keys`` and ``bytes``."""

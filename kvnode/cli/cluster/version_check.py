@@ -13,14 +13,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kvnode import __version__
-from kvnode.agent.startup.preflight import value_problems
 from kvnode.cli.connection import ClusterAccess, request_object
 from kvnode.cli.streams import print_message
-from kvnode.config import SETTINGS, SettingError, load
-from kvnode.config.invocation import Invocation
-from kvnode.config.loading import load_with_errors
 from kvnode.errors import KvnodeError
-from kvnode.feature_levels import LEVEL
+from kvnode.server.agent.startup.preflight import value_problems
+from kvnode.server.config import SETTINGS, SettingError, load
+from kvnode.server.config.invocation import Invocation
+from kvnode.server.config.loading import load_with_errors
+from kvnode.server.core.feature_levels import LEVEL
 
 REFERENCE = re.compile(r"\$(?:\$|\(([^)]*)\))")
 """Kubernetes' reference to a variable, or its escaped dollar sign."""

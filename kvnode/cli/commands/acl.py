@@ -12,8 +12,8 @@ from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.inputs import argument_text
 from kvnode.cli.output import Output, OutputOption, confirm, fail, print_message
 from kvnode.client.routes import path_segment
+from kvnode.common.text.decoding import trim
 from kvnode.errors import PermissionDenied, Reason
-from kvnode.text.decoding import trim
 
 app = typer.Typer(help="Manage ACL policies, roles, tokens and auth methods.", no_args_is_help=True)
 

@@ -17,7 +17,7 @@ from kvnode.cli.durations import duration_option, go_duration
 from kvnode.cli.inputs import argument_text
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient
-from kvnode.text.decoding import trim
+from kvnode.common.text.decoding import trim
 
 app = typer.Typer(
     help="Manage auth methods, which verify the credentials of a login.", no_args_is_help=True

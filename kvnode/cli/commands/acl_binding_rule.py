@@ -18,8 +18,8 @@ from kvnode.cli.inputs import argument_text, key_values
 from kvnode.cli.output import emit_json, emit_text, fail
 from kvnode.client import KvnodeClient
 from kvnode.client.results import parse_object
-from kvnode.net.documents.acl import LoginExplanationJson
-from kvnode.text.decoding import trim
+from kvnode.common.net.documents.acl import LoginExplanationJson
+from kvnode.common.text.decoding import trim
 
 app = typer.Typer(
     help="Manage binding rules, which decide the permissions of a login.", no_args_is_help=True

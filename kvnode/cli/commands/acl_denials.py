@@ -17,8 +17,8 @@ from kvnode.cli.output import (
     fail,
     print_message,
 )
-from kvnode.gocompat.go_text import format_duration
-from kvnode.net.documents.usage import DenialsJson, DeniedClientJson
+from kvnode.common.gocompat.go_text import format_duration
+from kvnode.common.net.documents.usage import DenialsJson, DeniedClientJson
 
 
 def denials(

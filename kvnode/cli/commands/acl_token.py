@@ -6,7 +6,6 @@ from typing import Annotated
 
 import typer
 
-from kvnode.acl.builtin import HIDDEN
 from kvnode.cli.acl import grants, objects
 from kvnode.cli.acl.objects import Description, Display, Format, FormatOption
 from kvnode.cli.acl.text import Item
@@ -14,6 +13,7 @@ from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.durations import duration_option, go_duration
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient
+from kvnode.server.core.acl.builtin import HIDDEN
 
 app = typer.Typer(help="Manage tokens, which clients authenticate with.", no_args_is_help=True)
 

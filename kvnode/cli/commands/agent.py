@@ -8,10 +8,10 @@ import sys
 from collections.abc import Sequence
 
 from kvnode.cli.streams import write
-from kvnode.config import LoadedConfig, SettingError, load
-from kvnode.config.flag_help import flags_help
-from kvnode.config.invocation import Invocation
-from kvnode.process.imports import quick_imports
+from kvnode.common.process.imports import quick_imports
+from kvnode.server.config import LoadedConfig, SettingError, load
+from kvnode.server.config.flag_help import flags_help
+from kvnode.server.config.invocation import Invocation
 
 _HELP = """\
 Usage: kvnode agent [FLAGS]
@@ -49,7 +49,7 @@ def run(argv: Sequence[str], program: str = "kvnode") -> int:
         return 2
     # This import is slow, and not needed for --help. structlog would use rich only for tracebacks.
     with quick_imports("rich"):
-        from kvnode.agent import run_agent
+        from kvnode.server.agent import run_agent
 
     async def announce(*_: object) -> None:
         """Print the line for which Testcontainers and other test suites wait when they start Consul."""

@@ -20,8 +20,8 @@ from kvnode.cli.output import (
     print_message,
 )
 from kvnode.client import KvnodeClient
-from kvnode.gocompat.go_text import parse_duration_ns
-from kvnode.net.documents.operator import AutopilotStateJson, ServerStateJson
+from kvnode.common.gocompat.go_text import parse_duration_ns
+from kvnode.common.net.documents.operator import AutopilotStateJson, ServerStateJson
 
 app = typer.Typer(
     help="Inspect and configure autopilot, which monitors the members.", no_args_is_help=True

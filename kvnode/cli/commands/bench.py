@@ -13,10 +13,10 @@ from typing import Annotated, Any
 import typer
 from yarl import URL
 
-from kvnode.bench.capacity import CapacitySearch, RateStep
-from kvnode.bench.experiment import Experiment
-from kvnode.bench.plan import BenchPlan, Operation
-from kvnode.bench.thresholds import Threshold
+from kvnode.cli.bench.capacity import CapacitySearch, RateStep
+from kvnode.cli.bench.experiment import Experiment
+from kvnode.cli.bench.plan import BenchPlan, Operation
+from kvnode.cli.bench.thresholds import Threshold
 from kvnode.cli.benchmarking.preflight import (
     check_tls_options,
     find_present_load,
@@ -30,8 +30,8 @@ from kvnode.cli.durations import duration_option
 from kvnode.cli.output import Output, OutputOption, fail, print_message
 from kvnode.client.environment import basic_authorization
 from kvnode.client.routes import base_url
+from kvnode.common.process.event_loop import loop_factory
 from kvnode.errors import BadRequest
-from kvnode.process.event_loop import loop_factory
 
 _WARMUP_S = 5.0
 _DEFAULT_MIX = "put=20,get=80"

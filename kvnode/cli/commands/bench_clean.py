@@ -13,8 +13,8 @@ from urllib.parse import quote
 
 import typer
 
-from kvnode.bench.fixtures import NAME_PREFIX
-from kvnode.bench.keys import writer_of
+from kvnode.cli.bench.fixtures import NAME_PREFIX
+from kvnode.cli.bench.keys import writer_of
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import Output, OutputOption, emit_json, emit_table, fail, print_message
 from kvnode.client import KvnodeClient

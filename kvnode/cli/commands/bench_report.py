@@ -7,8 +7,8 @@ from typing import Annotated
 
 import typer
 
-from kvnode.bench.comparison import compare, differing_settings, side_by_side
-from kvnode.bench.summary import RunSummary
+from kvnode.cli.bench.comparison import compare, differing_settings, side_by_side
+from kvnode.cli.bench.summary import RunSummary
 from kvnode.cli.benchmarking.printing import (
     HtmlOption,
     print_verdict,

@@ -148,7 +148,7 @@ def _reasons(instance: ServiceInstance) -> list[str]:
 
 def _without_output(check: HealthCheck) -> str:
     """Describe a failing check that has neither output nor notes."""
-    from kvnode.catalog.check_kinds import PROBED_TYPES  # slow to import
+    from kvnode.server.core.catalog.check_kinds import PROBED_TYPES  # slow to import
 
     if check.type in PROBED_TYPES:  # a failed probe always has output
         return "no result yet"

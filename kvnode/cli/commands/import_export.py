@@ -67,14 +67,14 @@ from kvnode.client.client import Consistency
 from kvnode.client.planning.sources import read_present, sees_all
 from kvnode.client.promoting import check_quotas, save_plan
 from kvnode.client.routes import kv_path
+from kvnode.common.formats import FileFormat, Item, write
+from kvnode.common.formats.consul import Export, dump_pieces
+from kvnode.common.formats.conversion import TREE_FORMATS, export_warnings
+from kvnode.common.formats.names import is_addressable
+from kvnode.common.formats.options import IniDialect, ReadOptions, Variables
+from kvnode.common.formats.trees import combine, list_keys
+from kvnode.common.limits import text_bytes
 from kvnode.errors import BadRequest, RemoteProtocolError
-from kvnode.formats import FileFormat, Item, write
-from kvnode.formats.consul import Export, dump_pieces
-from kvnode.formats.conversion import TREE_FORMATS, export_warnings
-from kvnode.formats.names import is_addressable
-from kvnode.formats.options import IniDialect, ReadOptions, Variables
-from kvnode.formats.trees import combine, list_keys
-from kvnode.limits import text_bytes
 
 Prune = Annotated[
     bool,
@@ -383,7 +383,7 @@ def import_(
 
 def _whole_store(source: Source) -> Source:
     """Return a source without the marker of a migration, or exit with 2 if it has no other keys."""
-    from kvnode.store.migration import MIGRATION_KEY
+    from kvnode.server.core.store.migration import MIGRATION_KEY
 
     pairs = {name: pair for name, pair in source.pairs.items() if name != MIGRATION_KEY.decode()}
     if not pairs:

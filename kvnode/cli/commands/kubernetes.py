@@ -12,10 +12,10 @@ import typer
 from kvnode.cli.connection import ClusterAccess, CommandTimeout, ReadmitAfter
 from kvnode.cli.output import Output, OutputOption, emit_json, fail, finish, print_message
 from kvnode.client import KvnodeClient
-from kvnode.config import SETTINGS, Config
-from kvnode.kubernetes import ApiServer
-from kvnode.kubernetes.jobs import delete_with_job
-from kvnode.kubernetes.past import Past, read_past
+from kvnode.server.config import SETTINGS, Config
+from kvnode.server.replication.kubernetes import ApiServer
+from kvnode.server.replication.kubernetes.jobs import delete_with_job
+from kvnode.server.replication.kubernetes.past import Past, read_past
 
 app = typer.Typer(
     help="Commands that the Helm chart's Jobs run inside a pod.", no_args_is_help=True
@@ -133,8 +133,8 @@ def ensure_secrets(
     kvnode kubernetes ensure-secrets --tls-secret kv-tls --tls-name localhost --tls-name '*.kv.default.svc'
     """
     # Imported here, because cryptography is slow to load.
-    from kvnode.kubernetes.acl_gate import admit_acls
-    from kvnode.kubernetes.secrets import CertificateRequest, Secrets
+    from kvnode.server.replication.kubernetes.acl_gate import admit_acls
+    from kvnode.server.replication.kubernetes.secrets import CertificateRequest, Secrets
 
     config = Config(
         kubernetes_api=api,
@@ -207,8 +207,8 @@ def require_peer_secret_command(
 
     Example: kvnode kubernetes require-peer-secret --peer-secret kv-kvnode-peer-secret
     """
-    from kvnode.kubernetes.peer_secret import require_peer_secret
-    from kvnode.kubernetes.secrets import Secrets
+    from kvnode.server.replication.kubernetes.peer_secret import require_peer_secret
+    from kvnode.server.replication.kubernetes.secrets import Secrets
 
     config = Config(
         kubernetes_api=api, kubernetes_namespace=namespace, kubernetes_credentials=folder

@@ -24,9 +24,9 @@ from kvnode.cli.output import (
     finish_effect,
     print_message,
 )
+from kvnode.common.net.addresses import canonical_ip, is_ip
+from kvnode.common.net.documents.usage import ClusterTokenJson
 from kvnode.errors import NotNow, PermissionDenied
-from kvnode.net.addresses import canonical_ip, is_ip
-from kvnode.net.documents.usage import ClusterTokenJson
 
 app = typer.Typer(help="Slow down the requests of one token or address.", no_args_is_help=True)
 

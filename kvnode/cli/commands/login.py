@@ -17,9 +17,9 @@ from kvnode.cli.acl.login_text import format_prefixes
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.inputs import file_bytes, key_values, path
 from kvnode.cli.output import Output, OutputOption, emit_json, fail, print_message
+from kvnode.common.net.documents.acl import TokenJson
+from kvnode.common.text.decoding import decode_text, trim
 from kvnode.errors import PermissionDenied, Reason
-from kvnode.net.documents.acl import TokenJson
-from kvnode.text.decoding import decode_text, trim
 
 _POD_TOKEN: Final = "/var/run/secrets/kubernetes.io/serviceaccount/token"  # a path
 

@@ -31,8 +31,8 @@ from kvnode.cli.migration.reader import (
 from kvnode.cli.output import Output, OutputOption, emit_json, emit_lines, fail, finish_effect
 from kvnode.client import KvnodeClient
 from kvnode.errors import KvnodeError
-from kvnode.store.encoding.catalog import PASSING
-from kvnode.store.migration import NOT_MIGRATING
+from kvnode.server.core.store.encoding.catalog import PASSING
+from kvnode.server.core.store.migration import NOT_MIGRATING
 
 app = typer.Typer(help="Check and finish a migration from Consul.", no_args_is_help=True)
 

@@ -12,8 +12,8 @@ from kvnode.cli.inputs import path
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, print_message
 
 if TYPE_CHECKING:
-    from kvnode.agent.failure.disaster_recovery import RecoveredCluster, SurvivorReport
-    from kvnode.raft.types import Membership
+    from kvnode.server.agent.failure.disaster_recovery import RecoveredCluster, SurvivorReport
+    from kvnode.server.core.raft.types import Membership
 
 BUMP_INDEX: Final = 10**12
 """More than a cluster writes in 100 days at 100,000 writes per second."""
@@ -61,7 +61,7 @@ def recover(
     Examples: kvnode operator recover --data-dir /var/lib/kvnode --dry-run ·
     kvnode operator recover --data-dir /var/lib/kvnode
     """  # noqa: E501
-    from kvnode.agent.failure.disaster_recovery import (  # loads RocksDB
+    from kvnode.server.agent.failure.disaster_recovery import (  # loads RocksDB
         describe_copies,
         open_survivor,
     )
@@ -133,7 +133,9 @@ def confirm(name: str, verb: str, noun: str) -> None:
 
 def _check_cluster_is_down(cluster_id: str, membership: Membership) -> None:
     """Exit if the old cluster still has a quorum, and warn if it has been recovered already."""
-    from kvnode.agent.failure.recovery_probe import find_running_servers  # loads the transport
+    from kvnode.server.agent.failure.recovery_probe import (
+        find_running_servers,  # loads the transport
+    )
 
     running = asyncio.run(find_running_servers(cluster_id, membership))
     if running.quorum:

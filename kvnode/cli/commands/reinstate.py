@@ -12,7 +12,7 @@ from kvnode.cli.inputs import path
 from kvnode.cli.output import Output, OutputOption, emit_json, fail, print_message
 
 if TYPE_CHECKING:
-    from kvnode.agent.failure.disaster_recovery import Survivor
+    from kvnode.server.agent.failure.disaster_recovery import Survivor
 
 
 def reinstate(
@@ -33,7 +33,7 @@ def reinstate(
 
     Examples: kvnode operator reinstate --data-dir /var/lib/kvnode
     """  # noqa: E501
-    from kvnode.agent.failure.disaster_recovery import open_survivor  # loads RocksDB
+    from kvnode.server.agent.failure.disaster_recovery import open_survivor  # loads RocksDB
 
     with open_survivor(str(path(data_dir))) as server:
         name, winner = server.record.name, server.record.superseded_by
@@ -62,7 +62,7 @@ In that case, run kvnode operator recover on one server, with a --bump-index abo
 
 def _check_winner_is_down(server: Survivor) -> None:
     """Exit if a node of the other cluster responds, because both clusters would then serve."""
-    from kvnode.agent.failure.recovery_probe import find_winner  # loads the transport
+    from kvnode.server.agent.failure.recovery_probe import find_winner  # loads the transport
 
     if addresses := asyncio.run(find_winner(server.record, server.membership)):
         fail(

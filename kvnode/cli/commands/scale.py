@@ -7,7 +7,7 @@ import asyncio
 from kvnode.cli.output import print_message
 from kvnode.client import KvnodeClient, RaftPeer
 from kvnode.errors import BadRequest, NotNow
-from kvnode.ports import Scale
+from kvnode.server.replication.ports import Scale
 
 _PAUSE_S = 0.5
 

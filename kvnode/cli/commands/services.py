@@ -239,8 +239,8 @@ def _tagged_address(text: str) -> dict[str, Any]:
 
 def _read(files: Sequence[str]) -> list[_Definition]:
     """Return the definitions in files, with the services first, because checks refer to them."""
-    from kvnode.config.definitions import take_definitions
-    from kvnode.config.files import find_files, read_document
+    from kvnode.server.config.definitions import take_definitions
+    from kvnode.server.config.files import find_files, read_document
 
     found = []
     for file in files:

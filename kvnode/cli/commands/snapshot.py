@@ -15,9 +15,6 @@ from typing import IO, Annotated, Final, NamedTuple
 
 import typer
 
-from kvnode.backup.archive import ArchiveMeta, LoadedArchive, load, open_container
-from kvnode.backup.archive.state import NAMES, Reader
-from kvnode.backup.encryption import Recipient, encrypt
 from kvnode.cli.archives.age_keys import (
     IdentityFiles,
     IdentityOption,
@@ -47,6 +44,9 @@ from kvnode.cli.progress import progress
 from kvnode.cli.streams import stop_output
 from kvnode.client.results import RestoreReport, Skipped
 from kvnode.errors import BadArchive, BadRequest, KvnodeError
+from kvnode.server.api.backup.archive import ArchiveMeta, LoadedArchive, load, open_container
+from kvnode.server.api.backup.archive.state import NAMES, Reader
+from kvnode.server.api.backup.encryption import Recipient, encrypt
 
 app = typer.Typer(
     help="Back up and restore the cluster, in Consul's snapshot format.",

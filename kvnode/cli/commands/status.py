@@ -16,10 +16,10 @@ from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.durations import duration_option
 from kvnode.cli.formatting import table
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, emit_line, emit_text
-from kvnode.diagnosis import Diagnosis, is_up, is_voter
-from kvnode.net.documents.nodes import NodeStatus
-from kvnode.net.documents.usage import LimitJson, describe_if_full
-from kvnode.process.histogram import quantile
+from kvnode.common.diagnosis import Diagnosis, is_up, is_voter
+from kvnode.common.net.documents.nodes import NodeStatus
+from kvnode.common.net.documents.usage import LimitJson, describe_if_full
+from kvnode.common.process.histogram import quantile
 
 _COUNTERS: Final = ("reads", "writes", "errors")
 _QUANTILES: Final = {"p50": 0.5, "p99": 0.99}

@@ -17,7 +17,7 @@ from kvnode.cli.keys.file_items import folder_items
 from kvnode.cli.output import Output, OutputOption, fail, print_message
 from kvnode.cli.progress import progress
 from kvnode.cli.watching.key_watcher import KeyWatcher, exit_on_sigterm
-from kvnode.formats.folders import file_names, write_folder
+from kvnode.common.formats.folders import file_names, write_folder
 
 
 def sync(

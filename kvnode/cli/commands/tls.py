@@ -11,7 +11,7 @@ from kvnode.cli.inputs import path
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, finish
 
 if TYPE_CHECKING:
-    from kvnode.tls.authority import CertificatePair
+    from kvnode.common.tls.authority import CertificatePair
 
 CA_CERT, CA_KEY = "ca.crt", "ca.key"
 _CA_DAYS, _CERT_DAYS = 3650, 365
@@ -50,7 +50,7 @@ def create_ca(
 
     Examples: kvnode tls ca create · kvnode tls ca create --dir /etc/kvnode/tls --days 1825
     """
-    from kvnode.tls.authority import make_ca
+    from kvnode.common.tls.authority import make_ca
 
     _write(directory, "ca", make_ca(name, days), output, force=force)
 
@@ -94,7 +94,7 @@ def create_cert(
     Examples: kvnode tls cert create --host '*.kvnode-headless.default.svc.cluster.local' ·
     kvnode tls cert create --client --name alice
     """
-    from kvnode.tls.authority import CertificatePair, make_certificate
+    from kvnode.common.tls.authority import CertificatePair, make_certificate
 
     try:
         authority = CertificatePair(
@@ -115,7 +115,7 @@ def secret(output: OutputOption = Output.text) -> None:
 
     Examples: (umask 077; kvnode tls secret > peer-secret)
     """
-    from kvnode.tls.authority import make_secret
+    from kvnode.common.tls.authority import make_secret
 
     new_secret = make_secret()
     if output is Output.json:
@@ -132,7 +132,7 @@ def _write(
     Raises:
         typer.Exit: A file already exists or cannot be written.
     """
-    from kvnode.tls.authority import write_file
+    from kvnode.common.tls.authority import write_file
 
     cert_file, key_file = directory / f"{name}.crt", directory / f"{name}.key"
     taken = [str(file) for file in (cert_file, key_file) if file.exists()]

@@ -43,8 +43,8 @@ from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.results import parse_results
 from kvnode.client.transactions import Transaction
 from kvnode.client.wording import with_missing_permission
+from kvnode.common.text.decoding import decode_text
 from kvnode.errors import TransactionFailed
-from kvnode.text.decoding import decode_text
 
 _OPERATIONS: Final[dict[str, tuple[str, Callable[..., object]]]] = {
     "put": ("KEY VALUE", lambda builder, key, value: builder.put(key, value)),

@@ -18,8 +18,8 @@ from kvnode.cli.output import (
     print_message,
 )
 from kvnode.client import KvnodeClient
+from kvnode.common.net.documents.operator import UpgradeJson
 from kvnode.errors import BadRequest, Reason
-from kvnode.net.documents.operator import UpgradeJson
 
 app = typer.Typer(help="Monitor and finalize a rolling upgrade.", no_args_is_help=True)
 

@@ -26,14 +26,14 @@ from kvnode.cli.output import (
     fail,
     print_message,
 )
-from kvnode.errors import NotNow, PermissionDenied
-from kvnode.net.documents.usage import (
+from kvnode.common.net.documents.usage import (
     ClusterUsageJson,
     KeyUsageJson,
     NodeUsageJson,
     QuotaJson,
     describe_if_full,
 )
+from kvnode.errors import NotNow, PermissionDenied
 
 _ClientKind = Literal["Tokens", "Addresses"]
 _Row = Mapping[str, object]

@@ -33,11 +33,15 @@ def validate(
 
     Examples: kvnode validate /etc/kvnode/kvnode.toml
     """
-    from kvnode.agent.startup.plain_port import plain_port_problems
-    from kvnode.agent.startup.preflight import certificate_warnings, check_files, value_problems
-    from kvnode.agent.startup.private_node import membership_problems
-    from kvnode.config.invocation import ENTRY_POINT, Invocation
-    from kvnode.config.loading import load_with_errors
+    from kvnode.server.agent.startup.plain_port import plain_port_problems
+    from kvnode.server.agent.startup.preflight import (
+        certificate_warnings,
+        check_files,
+        value_problems,
+    )
+    from kvnode.server.agent.startup.private_node import membership_problems
+    from kvnode.server.config.invocation import ENTRY_POINT, Invocation
+    from kvnode.server.config.loading import load_with_errors
 
     # For Consul, a file without `server` describes an agent, which needs no default ACL policy.
     invocation = Invocation(as_consul=os.path.basename(sys.argv[0]) in ("consul", ENTRY_POINT))

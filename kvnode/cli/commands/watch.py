@@ -26,7 +26,7 @@ from kvnode.cli.output import (
 )
 from kvnode.cli.watching.prefixes import relative_items, resolve_prefix
 from kvnode.client import KvnodeClient, KVPair
-from kvnode.formats import Item
+from kvnode.common.formats import Item
 
 _WAIT_S = 60.0
 _NOT_A_NAME = re.compile(r"[^A-Za-z0-9_]")

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from kvnode.cli.splitter import BOOLEANS
+from kvnode.common.text.decoding import parse_duration_s
 from kvnode.errors import BadRequest
-from kvnode.text.decoding import parse_duration_s
 
 HTTP_FLAGS: Final = (
     "http-addr= token= token-file= ca-file= ca-path= client-cert= client-key= tls-server-name= "

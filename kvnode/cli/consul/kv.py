@@ -132,7 +132,7 @@ def _import(line: Line) -> int:
     from kvnode.cli.commands.import_export import store
     from kvnode.cli.keys.file_items import read_inputs
     from kvnode.cli.output import Output
-    from kvnode.formats.options import ReadOptions
+    from kvnode.common.formats.options import ReadOptions
 
     if line.has_two_dashes("prefix"):
         raise NotConsulSyntax("--prefix adds no slash")

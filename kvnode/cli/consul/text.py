@@ -8,7 +8,7 @@ from typing import Any
 
 from kvnode.cli.formatting import table
 from kvnode.cli.streams import write
-from kvnode.gocompat.go_escapes import html_safe
+from kvnode.common.gocompat.go_escapes import html_safe
 
 
 def print_lines(lines: Iterable[str]) -> int:

@@ -12,8 +12,8 @@ from typing import Final
 from kvnode.cli.commands.tls import CA_CERT, CA_KEY
 from kvnode.cli.consul.flags import ConsulCommand, Line, NotConsulSyntax
 from kvnode.cli.consul.text import print_lines
+from kvnode.common.tls.authority import CertificatePair, make_ca, make_certificate, write_file
 from kvnode.errors import BadRequest
-from kvnode.tls.authority import CertificatePair, make_ca, make_certificate, write_file
 
 _SERVER_WARNING: Final = """\
 ==> WARNING: Server Certificates grants authority to become a

@@ -17,8 +17,8 @@ from kvnode.cli.watching.key_watcher import WAIT_S, exit_on_sigterm
 from kvnode.client import KvnodeClient
 from kvnode.client.origin import number_in
 from kvnode.client.routes import Query, blocking_query, kv_path, make_query, path_segment
+from kvnode.common.net.backoff import Backoff
 from kvnode.errors import BadRequest, KvnodeError
-from kvnode.net.backoff import Backoff
 
 _PARAMETERS: Final = {
     "key": {"key"},

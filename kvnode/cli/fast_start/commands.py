@@ -287,7 +287,7 @@ def _value(given: str) -> bytes:
 
 
 def _within_limit(file: IO[bytes]) -> bytes:
-    from kvnode.limits import INPUT_FILE, LimitError
+    from kvnode.common.limits import INPUT_FILE, LimitError
 
     try:
         return INPUT_FILE.read(file)

@@ -18,8 +18,8 @@ from kvnode.client.failures import reject_foreign_success
 from kvnode.client.network.destination import Destination
 from kvnode.client.network.requester import Requester
 from kvnode.client.routes import Outgoing, Reply
+from kvnode.common.net.error_texts import reason_of_response
 from kvnode.errors import LEADERLESS, KvnodeError, PeerUnreachable, Timeout
-from kvnode.net.error_texts import reason_of_response
 
 
 def continue_with_client(request: FastRequest, first: FastResponse | Failure) -> FastResponse:

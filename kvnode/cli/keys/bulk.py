@@ -19,8 +19,8 @@ from kvnode.client.results import parse_boolean, parse_pairs, parse_results
 from kvnode.client.routes import Reply, kv_path, make_query, next_after
 from kvnode.client.transactions import Transaction
 from kvnode.client.wording import with_missing_permission
+from kvnode.common.formats import Item
 from kvnode.errors import BadRequest, KvnodeError, Reason, TransactionFailed, ValueTooLarge
-from kvnode.formats import Item
 
 CONCURRENT_WRITES: Final = 16
 """The number of concurrent requests that write a single key."""

@@ -20,6 +20,7 @@ from kvnode.client.planning.sources import read_log_page
 from kvnode.client.results import parse_boolean, parse_object, parse_results
 from kvnode.client.routes import kv_path, make_query
 from kvnode.client.transactions import Transaction
+from kvnode.common.formats.names import is_addressable
 from kvnode.errors import (
     BadRequest,
     KvnodeError,
@@ -28,7 +29,6 @@ from kvnode.errors import (
     Reason,
     TransactionFailed,
 )
-from kvnode.formats.names import is_addressable
 
 _HISTORY_BYTES_PER_KEY: Final = 90
 """What the history counts for a key besides its value and, twice, its name."""

@@ -12,10 +12,10 @@ from kvnode.cli.hints import warn
 from kvnode.cli.inputs import argument_bytes, file_bytes, path, reason
 from kvnode.cli.output import fail, print_message
 from kvnode.cli.progress import progress
-from kvnode.formats import FileFormat, Item, read
-from kvnode.formats.folders import read_folder
-from kvnode.formats.inputs import check_scopes
-from kvnode.formats.options import ReadOptions
+from kvnode.common.formats import FileFormat, Item, read
+from kvnode.common.formats.folders import read_folder
+from kvnode.common.formats.inputs import check_scopes
+from kvnode.common.formats.options import ReadOptions
 
 _WARNINGS_MAX: Final = 20
 

@@ -15,8 +15,8 @@ from kvnode.cli.hints import hint
 from kvnode.cli.streams import print_message
 from kvnode.client import KvnodeClient
 from kvnode.client.results import parse_time
+from kvnode.common.text.decoding import parse_duration_s
 from kvnode.errors import Compacted, KvnodeError
-from kvnode.text.decoding import parse_duration_s
 
 if TYPE_CHECKING:
     from kvnode.client import WriteLog

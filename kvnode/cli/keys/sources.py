@@ -12,7 +12,6 @@ from typing import IO, Annotated, Any, Final, NamedTuple
 
 import typer
 
-from kvnode.backup.encryption import START_BYTES, is_encrypted
 from kvnode.cli.archives.age_keys import IdentityFiles
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.hints import warn
@@ -22,10 +21,11 @@ from kvnode.cli.keys.moments import call_on_history, parse_moment, read_moment
 from kvnode.cli.output import fail
 from kvnode.cli.progress import progress
 from kvnode.client import ClientTls, KVPair, Source
+from kvnode.common.formats import Item
+from kvnode.common.formats.consul import Export
+from kvnode.common.formats.options import ReadOptions
 from kvnode.errors import BadArchive, PermissionDenied
-from kvnode.formats import Item
-from kvnode.formats.consul import Export
-from kvnode.formats.options import ReadOptions
+from kvnode.server.api.backup.encryption import START_BYTES, is_encrypted
 
 _GZIP: Final = b"\x1f\x8b"
 _PANEL: Final = "Other cluster"

@@ -11,7 +11,7 @@ from kvnode.cli.migration.findings import MigrationFinding, difference, note, pr
 from kvnode.cli.migration.inventory import MAINTENANCE_CHECKS
 from kvnode.cli.migration.pairing import pair_up
 from kvnode.cli.migration.records import CHECK, Record, compare_records
-from kvnode.store.encoding.catalog import is_membership_check
+from kvnode.server.core.store.encoding.catalog import is_membership_check
 
 _LOCAL_TYPES: Final = ("script", "docker", "os_service", "alias")
 """The probes that servers cannot run for another host, so that any other probe may replace them."""

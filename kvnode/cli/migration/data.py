@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
-from kvnode.backup.migration import needs_only_renewals
 from kvnode.cli.migration.findings import MigrationFinding, not_compared, note, problem
 from kvnode.cli.migration.inventory import MARKER, ConsulInventory, KvnodeInventory, Labeled
 from kvnode.cli.migration.records import (
@@ -22,7 +21,8 @@ from kvnode.cli.migration.records import (
     describe_difference,
 )
 from kvnode.client import KVPair, compare
-from kvnode.gocompat.go_text import parse_duration_ns
+from kvnode.common.gocompat.go_text import parse_duration_ns
+from kvnode.server.api.backup.migration import needs_only_renewals
 
 
 class DataComparison:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from kvnode.acl.templates import TEMPLATES
 from kvnode.cli.migration.findings import MigrationFinding, not_compared, note, problem
 from kvnode.cli.migration.inventory import ConsulInventory, InstanceRecords
 from kvnode.cli.migration.records import Record
-from kvnode.kubernetes.services import NAMESPACE, NODE, SOURCE
+from kvnode.server.core.acl.templates import TEMPLATES
+from kvnode.server.replication.kubernetes.services import NAMESPACE, NODE, SOURCE
 
 _Options = dict[str, tuple[Callable[[Any], bool], str]]
 """For each path in ``DebugConfig``: whether a value turns the feature on, and the feature's name."""

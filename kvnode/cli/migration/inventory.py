@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 
 from kvnode.cli.migration.records import Record
 from kvnode.client import Source
-from kvnode.store.encoding.catalog import CRITICAL, MEMBER_CHECK, PASSING, WARNING
-from kvnode.store.migration import MIGRATION_KEY
+from kvnode.server.core.store.encoding.catalog import CRITICAL, MEMBER_CHECK, PASSING, WARNING
+from kvnode.server.core.store.migration import MIGRATION_KEY
 
 MARKER: Final = MIGRATION_KEY.decode()
 MAINTENANCE_CHECKS: Final = ("_node_maintenance", "_service_maintenance:")

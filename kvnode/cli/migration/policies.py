@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.rules import Access, Rule, parse_stored_rules
 from kvnode.cli.migration.inventory import ConsulInventory, Grantee, Inventory
-from kvnode.store.encoding.catalog import CLUSTER_NODE, MEMBER_CHECK
+from kvnode.server.core.acl.authorizer import Authorizer
+from kvnode.server.core.acl.rules import Access, Rule, parse_stored_rules
+from kvnode.server.core.store.encoding.catalog import CLUSTER_NODE, MEMBER_CHECK
 
 _CLIENT_ACCESS: Final = {("session", Access.WRITE), ("session", Access.READ), ("node", Access.READ)}
 """The rules that applications need for a node. Write access to a node is for its agent."""

@@ -10,8 +10,6 @@ from email.utils import parsedate_to_datetime
 from typing import Any, Final
 from urllib.parse import quote
 
-from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID, READ_ONLY_ID
-from kvnode.catalog.definitions import with_single_port
 from kvnode.cli.concurrency import map_concurrently
 from kvnode.cli.migration.inventory import (
     MARKER,
@@ -30,10 +28,12 @@ from kvnode.client import KvnodeClient
 from kvnode.client.origin import number_in
 from kvnode.client.planning.sources import is_unrestricted, read_present
 from kvnode.client.results import expecting
+from kvnode.common.net.error_texts import is_unknown_config_kind
 from kvnode.errors import BadRequest, KvnodeError, PermissionDenied
-from kvnode.net.error_texts import is_unknown_config_kind
-from kvnode.store.encoding.catalog import MEMBER_SERVICE
-from kvnode.store.migration import MIGRATION_VALUE
+from kvnode.server.core.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID, READ_ONLY_ID
+from kvnode.server.core.catalog.definitions import with_single_port
+from kvnode.server.core.store.encoding.catalog import MEMBER_SERVICE
+from kvnode.server.core.store.migration import MIGRATION_VALUE
 
 _ACL_LISTS: Final = {
     "token": ("tokens", "AccessorID", ""),

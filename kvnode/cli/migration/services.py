@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from dataclasses import replace
 from operator import attrgetter
 
-from kvnode.catalog.advice import NO_ADDRESS
 from kvnode.cli.migration.checks import (
     check_findings,
     check_label,
@@ -22,7 +21,8 @@ from kvnode.cli.migration.findings import MigrationFinding, difference, not_comp
 from kvnode.cli.migration.inventory import InstanceRecords, Inventory, KvnodeInventory
 from kvnode.cli.migration.pairing import pair_up
 from kvnode.cli.migration.records import NODE, SERVICE, Record, compare_records
-from kvnode.store.encoding.catalog import CLUSTER_NODE, CRITICAL, PASSING, WARNING
+from kvnode.server.core.catalog.advice import NO_ADDRESS
+from kvnode.server.core.store.encoding.catalog import CLUSTER_NODE, CRITICAL, PASSING, WARNING
 
 
 def service_findings(consul: Inventory, kvnode: Inventory) -> Iterator[MigrationFinding]:

@@ -1,6 +1,6 @@
 """States how each setting with a Consul name is compared, or why it is not.
 
-A test requires every such declaration in ``kvnode.config.settings`` to be in ``RULES`` or ``NOT_COMPARED``.
+A test requires every such declaration in ``config.settings`` to be in ``RULES`` or ``NOT_COMPARED``.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from ipaddress import ip_network
 from operator import gt, lt
 from typing import Any, Final, NamedTuple
 
-from kvnode.acl.builtin import ANONYMOUS_ID
-from kvnode.gocompat.go_text import parse_duration_ns
+from kvnode.common.gocompat.go_text import parse_duration_ns
+from kvnode.server.core.acl.builtin import ANONYMOUS_ID
 
 _Blocks = Callable[[Any, Any], bool]
 """Takes Consul's value and kvnode's, which differ."""

@@ -11,9 +11,9 @@ from kvnode.cli.migration.findings import MigrationFinding, difference, not_comp
 from kvnode.cli.migration.inventory import ConsulInventory, KvnodeInventory, Member
 from kvnode.cli.migration.records import Record
 from kvnode.cli.migration.setting_rules import HIDDEN, NOT_COMPARED, RULES
-from kvnode.config.peer_port import open_port_error
-from kvnode.config.protections import is_loopback
-from kvnode.config.settings import SETTINGS, Config
+from kvnode.server.config.peer_port import open_port_error
+from kvnode.server.config.protections import is_loopback
+from kvnode.server.config.settings import SETTINGS, Config
 
 _NEEDS: Final = {
     "acl_enable_key_list_policy": "acl_enabled",

@@ -20,10 +20,10 @@ from kvnode.client.concurrency import runtime
 from kvnode.client.origin import number_in
 from kvnode.client.results import parse_pairs
 from kvnode.client.routes import blocking_query, kv_path, make_query, path_segment
+from kvnode.common.formats import Item
+from kvnode.common.net.backoff import Backoff
+from kvnode.common.scheduling.tasks import cancel_all, running
 from kvnode.errors import KvnodeError, NotNow, PermissionDenied
-from kvnode.formats import Item
-from kvnode.net.backoff import Backoff
-from kvnode.scheduling.tasks import cancel_all, running
 
 T = TypeVar("T")
 

@@ -14,8 +14,8 @@ from kvnode.cli.keys.missing_slash import is_in_other_folder
 from kvnode.cli.streams import print_message
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
+from kvnode.common.formats import Item
 from kvnode.errors import PermissionDenied
-from kvnode.formats import Item
 
 
 async def resolve_prefix(

@@ -19,7 +19,7 @@ from kvnode.cli.watching.key_watcher import KeyWatcher, ServiceTarget, WatchTarg
 from kvnode.client.concurrency import runtime
 from kvnode.client.concurrency.background import call_in_thread
 from kvnode.client.concurrency.scope import CancelScope
-from kvnode.text.decoding import decode_text
+from kvnode.common.text.decoding import decode_text
 
 _NO_DEFAULT: Final = object()
 

@@ -22,7 +22,7 @@ from typing import Any, Final, TypeVar
 from kvnode.client.concurrency import runtime
 from kvnode.client.concurrency.scope import Expired
 from kvnode.client.network.resolver import Addresses
-from kvnode.net.keepalive import enable_keepalive, expect_body
+from kvnode.common.net.keepalive import enable_keepalive, expect_body
 
 T = TypeVar("T")
 

@@ -18,6 +18,8 @@ from kvnode.client.failures import InvalidHttp, connection_broke, not_connected
 from kvnode.client.network.login import Login
 from kvnode.client.network.transport import PIECE_BYTES, UnreadResponse
 from kvnode.client.routes import Outgoing, Reply
+from kvnode.common.net.error_texts import reason_of_response
+from kvnode.common.net.keepalive import enable_keepalive, expect_body
 from kvnode.errors import (
     BadRequest,
     ClientClosed,
@@ -26,8 +28,6 @@ from kvnode.errors import (
     Reason,
     Timeout,
 )
-from kvnode.net.error_texts import reason_of_response
-from kvnode.net.keepalive import enable_keepalive, expect_body
 
 
 @dataclass(frozen=True, slots=True)

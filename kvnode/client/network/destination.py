@@ -9,8 +9,8 @@ from typing import ClassVar, NamedTuple
 from kvnode.client.environment import Environment
 from kvnode.client.network.login import SERVICE_ACCOUNT
 from kvnode.client.tls import ClientTls
+from kvnode.common.text.decoding import trim
 from kvnode.errors import BadRequest, RemoteProtocolError
-from kvnode.text.decoding import trim
 
 
 class Destination(NamedTuple):

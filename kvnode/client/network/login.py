@@ -22,8 +22,8 @@ from kvnode.client.failures import error_from_response, reject_foreign_success
 from kvnode.client.origin import is_success
 from kvnode.client.results import parse_token
 from kvnode.client.routes import Outgoing, Reply, route_url
+from kvnode.common.text.decoding import decode_text
 from kvnode.errors import BadRequest, KvnodeError, NotNow, PermissionDenied, Reason
-from kvnode.text.decoding import decode_text
 
 SERVICE_ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount/token"
 """The path of the service account token in a pod."""

@@ -30,8 +30,8 @@ from kvnode.client.network.login import Login
 from kvnode.client.network.resolver import resolve
 from kvnode.client.network.transport import UnreadResponse
 from kvnode.client.routes import Outgoing, Reply
+from kvnode.common.net.error_texts import reason_of_response
 from kvnode.errors import PeerUnreachable, Reason, Timeout
-from kvnode.net.error_texts import reason_of_response
 
 _IDLE_S: Final = 15.0
 """An idle connection is not reused after this time, because a proxy may be about to close it."""

@@ -28,6 +28,7 @@ from kvnode.client.network.transport import HttpTransport
 from kvnode.client.origin import is_core_route, is_not_found, is_success
 from kvnode.client.routes import Outgoing, Reply, base_url, route_url
 from kvnode.client.tls import ClientTls, ReloadingContext
+from kvnode.common.net.backoff import Backoff
 from kvnode.errors import (
     BadRequest,
     ForeignResponse,
@@ -40,7 +41,6 @@ from kvnode.errors import (
     RemoteProtocolError,
     Timeout,
 )
-from kvnode.net.backoff import Backoff
 
 if TYPE_CHECKING:  # aiohttp is slow to import
     import aiohttp

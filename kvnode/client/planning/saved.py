@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 
 from kvnode.client.differences import Basis, Difference, Plan, Source, is_within, lock_reason
 from kvnode.client.results import KVPair
+from kvnode.common.limits import INPUT_FILE, LimitError
 from kvnode.errors import BadPlan
-from kvnode.limits import INPUT_FILE, LimitError
 
 _MAGIC: Final = b"kvnode-plan "
 _HEADER: Final = re.compile(_MAGIC + rb"1 sha256=([0-9a-f]{64})\n")

@@ -16,7 +16,7 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from kvnode.cli.app import app
-from kvnode.tls import authority
+from kvnode.common.tls import authority
 from tests.cli.s3_proxy import S3Proxy
 from tests.support.age import key_file
 from tests.support.deployment.charts import ROOT

@@ -11,10 +11,10 @@ import pytest
 from kvnode.cli.cluster.diagnosis import problems_from_probe, widest_view, without_nodes
 from kvnode.cli.commands.status import as_json, as_text, traffic
 from kvnode.client.failures import not_connected
-from kvnode.conditions import DECLARED, Severity, declare
-from kvnode.diagnosis import Diagnosis, analyze
+from kvnode.common.conditions import DECLARED, Severity, declare
+from kvnode.common.diagnosis import Diagnosis, analyze
+from kvnode.common.net.documents.nodes import NodeStatus
 from kvnode.errors import PermissionDenied, Timeout
-from kvnode.net.documents.nodes import NodeStatus
 from scripts import condition_docs
 
 DOWN = {"reachable": False, "error": "refused", "role": "", "version": "", "digest": ""}
@@ -145,7 +145,7 @@ def test_only_connected_voters_that_store_entries_count(change, tolerance: int) 
 
 @pytest.mark.parametrize(("severity", "tolerance"), [(Severity.PROBLEM, 0), (Severity.WARNING, 1)])
 def test_new_problem_excludes_a_voter_by_default(monkeypatch, severity, tolerance) -> None:
-    monkeypatch.setattr("kvnode.conditions.DECLARED", {})
+    monkeypatch.setattr("kvnode.common.conditions.DECLARED", {})
     hot = declare("hot", severity, meaning="It is hot.", remedy="Cool it.").with_message("hot")
     assert analyze(pods({}, {"conditions": (hot,)})).tolerance == tolerance
 

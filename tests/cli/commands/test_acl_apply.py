@@ -19,8 +19,8 @@ from kvnode.cli.acl.file import read_acl_file
 from kvnode.cli.app import app
 from kvnode.cli.concurrency import CONCURRENCY
 from kvnode.client import SyncKvnodeClient
+from kvnode.common.tls import authority
 from kvnode.errors import PermissionDenied
-from kvnode.tls import authority
 from tests.support.acl.logins import CONFIG, signed
 from tests.support.deployment.charts import SUITE, render, the
 from tests.support.ports import free_ports
@@ -328,7 +328,7 @@ def test_dry_run_predicts_each_change_of_the_example(empty_url: str, tmp_path: P
     url = empty_url
     access = yaml.safe_load(EXAMPLE.read_text())
     access["Policies"] = [{"Name": "operators", "Rules": 'operator = "write"'}]
-    # Static keys need no provider. tests/ui/test_providers.py applies the example's own method.
+    # Static keys need no provider. tests/server/api/ui/test_providers.py applies the example's own method.
     access["AuthMethods"][0] |= {"Type": "jwt", "Config": CONFIG | {"BoundIssuer": "former"}}
     file = tmp_path / "access.yml"
     file.write_text(yaml.dump(access))

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from kvnode.cli.container_probe import probe, settings_of
-from kvnode.process import signals
+from kvnode.common.process import signals
 from tests.support.certificates import Files
 from tests.support.ports import free_ports
 from tests.support.waiting import HANG_S, block_until, fetch

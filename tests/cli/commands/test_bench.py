@@ -14,9 +14,9 @@ import pytest
 from yarl import URL
 
 from kvnode import __version__
-from kvnode.bench.load import BenchmarkRun
-from kvnode.bench.plan import Operation
-from kvnode.bench.results import Results
+from kvnode.cli.bench.load import BenchmarkRun
+from kvnode.cli.bench.plan import Operation
+from kvnode.cli.bench.results import Results
 from kvnode.cli.commands.bench import parse_mix
 from kvnode.client import SyncKvnodeClient
 from kvnode.errors import BadRequest
@@ -262,7 +262,7 @@ def test_keys_are_deleted_after_a_snapshot_restore(tmp_path: Path) -> None:
 def test_every_report_begins_with_the_answer(
     run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvnode.bench.resources._TIMEOUT_S", HANG_S)
+    monkeypatch.setattr("kvnode.cli.bench.resources._TIMEOUT_S", HANG_S)
     page = tmp_path / "report.html"
     words = ("bench", "-d", "0.1", "-c", "2", "--keys", "2", "-q")
     assert run(*words).output.startswith("Your cluster ")

@@ -28,7 +28,7 @@ from kvnode.cli.children.dev_cluster import (
     running_cluster,
 )
 from kvnode.cli.commands import dev
-from kvnode.config import load
+from kvnode.server.config import load
 from tests.support.dns_lookups import look_up
 from tests.support.examples import run_example
 from tests.support.ports import free_ports

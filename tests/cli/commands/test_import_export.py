@@ -10,9 +10,9 @@ import pytest
 import yaml
 
 from kvnode.cli.commands.watch import variables
-from kvnode.formats import Item
-from kvnode.formats.consul import parse
-from kvnode.formats.folders import write_folder
+from kvnode.common.formats import Item
+from kvnode.common.formats.consul import parse
+from kvnode.common.formats.folders import write_folder
 from tests.cli.shared_nodes import Run
 from tests.cli.writes import undo_line
 from tests.support import archives

@@ -17,7 +17,7 @@ from typer.main import get_command
 
 from kvnode.cli.app import app
 from kvnode.client import KvnodeClient
-from kvnode.formats import FileFormat, Item, write
+from kvnode.common.formats import FileFormat, Item, write
 from tests.cli.shared_nodes import Run
 from tests.support import archives
 from tests.support.age import KeyFile, key_file

@@ -15,10 +15,10 @@ from typer.testing import CliRunner
 from kvnode.cli.app import app
 from kvnode.client.environment import Environment
 from kvnode.client.tls import ClientTls
+from kvnode.common.tls.authority import make_certificate
+from kvnode.common.tls.contexts import TlsFiles, build
 from kvnode.errors import BadRequest
-from kvnode.tls.authority import make_certificate
-from kvnode.tls.contexts import TlsFiles, build
-from kvnode.transport.secret import parse_secrets
+from kvnode.server.replication.transport.secret import parse_secrets
 from tests.support.certificates import ca
 
 MODES = {"ca.crt": 0o644, "ca.key": 0o600, "tls.crt": 0o644, "tls.key": 0o600}

@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 from kvnode import __version__
 from kvnode.cli.app import app
 from kvnode.cli.commands.upgrade import _summary
-from kvnode.feature_levels import LEVEL
+from kvnode.server.core.feature_levels import LEVEL
 
 
 def run(address: str, *words: str) -> Any:

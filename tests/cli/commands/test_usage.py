@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvnode.net.documents.usage import describe_if_full
+from kvnode.common.net.documents.usage import describe_if_full
 from tests.cli.shared_nodes import MANAGEMENT, Run
 
 pytestmark = pytest.mark.slow

@@ -11,8 +11,8 @@ import pytest
 from kvnode.cli.keys.bulk import batches, read_all, write_all
 from kvnode.client import KvnodeClient
 from kvnode.client.transactions import Transaction
+from kvnode.common.formats import Item
 from kvnode.errors import BadRequest, Reason, Timeout, ValueTooLarge
-from kvnode.formats import Item
 
 ITEMS = [Item(f"bulk/{number:03}", b"%d" % number, number) for number in range(300)]
 

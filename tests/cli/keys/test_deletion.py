@@ -12,7 +12,7 @@ import pytest
 
 from kvnode.cli.keys.deletion import undo_warning
 from kvnode.client import KvnodeClient, SyncKvnodeClient
-from kvnode.store.commands.kv import KvSet
+from kvnode.server.core.store.commands.kv import KvSet
 from tests.cli.shared_nodes import Run
 from tests.cli.writes import undo_line
 from tests.support.replicas import ObservedReplica

@@ -11,8 +11,6 @@ from typing import Any
 
 import pytest
 
-from kvnode.agent.effective_settings import describe_settings
-from kvnode.agent.tasks.security import read_secrets
 from kvnode.cli.migration.comparison import compare_clusters, messages
 from kvnode.cli.migration.findings import Level
 from kvnode.cli.migration.inventory import (
@@ -28,7 +26,9 @@ from kvnode.cli.migration.inventory import (
 from kvnode.cli.migration.reader import _registration
 from kvnode.cli.migration.setting_rules import NOT_COMPARED, RULES
 from kvnode.client import KVPair, Source
-from kvnode.config.settings import SETTINGS, Config
+from kvnode.server.agent.effective_settings import describe_settings
+from kvnode.server.agent.tasks.security import read_secrets
+from kvnode.server.config.settings import SETTINGS, Config
 
 WEB = Instance("web", "192.0.2.1", 80, ("v1",))
 KEY = KVPair(

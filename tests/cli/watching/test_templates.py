@@ -14,7 +14,7 @@ import pytest
 from kvnode.cli.watching import key_watcher
 from kvnode.cli.watching.templates import render_template
 from kvnode.client import KvnodeClient
-from kvnode.scheduling.tasks import cancel_all
+from kvnode.common.scheduling.tasks import cancel_all
 from tests.cli.shared_nodes import Run
 
 

@@ -22,8 +22,8 @@ import pytest
 
 from kvnode.client import ClientTls, KvnodeClient, SyncKvnodeClient
 from kvnode.client.network import stalls
+from kvnode.common.net import keepalive
 from kvnode.errors import PeerUnreachable, RemoteProtocolError, Timeout, ValueTooLarge
-from kvnode.net import keepalive
 from tests.client.scripted_server import TOKEN
 from tests.support.certificates import Files, files
 from tests.support.waiting import HANG_S

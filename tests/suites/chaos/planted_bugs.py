@@ -12,13 +12,13 @@ from typing import Any
 from unittest import mock
 
 from kvnode.cli.main import main
-from kvnode.disk import files
 from kvnode.errors import RemoteProtocolError
-from kvnode.http import errors as http_errors
-from kvnode.raft import read_index, replication, types
-from kvnode.raft.core import Core
-from kvnode.raft.types import Index, NodeId
-from kvnode.transport import connection, framing
+from kvnode.server.api.http import errors as http_errors
+from kvnode.server.core.raft import read_index, replication, types
+from kvnode.server.core.raft.core import Core
+from kvnode.server.core.raft.types import Index, NodeId
+from kvnode.server.replication.disk import files
+from kvnode.server.replication.transport import connection, framing
 
 
 def _sync_nothing(_fd: int) -> None:

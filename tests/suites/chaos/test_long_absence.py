@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.disk.files import OsFileSystem
-from kvnode.disk.identity import read_identity
-from kvnode.gocompat.go_text import parse_duration_ns
-from kvnode.ports import NEVER_CAUGHT_UP
+from kvnode.common.gocompat.go_text import parse_duration_ns
+from kvnode.server.replication.disk.files import OsFileSystem
+from kvnode.server.replication.disk.identity import read_identity
+from kvnode.server.replication.ports import NEVER_CAUGHT_UP
 from tests.support.examples import run_example
 from tests.support.processes import LONG_TIMEOUTS, Cluster, Node, cluster_nodes, running
 

@@ -13,8 +13,8 @@ import aiohttp
 import pytest
 
 from kvnode.cli.commands.snapshot import summarize_archive
-from kvnode.diagnosis import analyze
-from kvnode.net.documents.nodes import parse_nodes
+from kvnode.common.diagnosis import analyze
+from kvnode.common.net.documents.nodes import parse_nodes
 from tests.support.chaos.full_cluster import FullCluster, fullness, start
 from tests.support.chaos.machines import lacks_volumes
 from tests.support.engine_files import files_containing

@@ -22,7 +22,7 @@ import aiohttp
 import pytest
 import yaml
 
-from kvnode.gocompat.go_text import parse_duration_ns
+from kvnode.common.gocompat.go_text import parse_duration_ns
 from tests.support.chaos.machines import SUBNET, Sandbox, lacks_machines, open_sandbox
 from tests.support.chaos.netswitch import Link
 from tests.support.chaos.sandbox_cluster import SandboxCluster, SandboxNode, node_on

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from kvnode.tls.authority import make_certificate
+from kvnode.common.tls.authority import make_certificate
 from tests.suites.chaos.status_oracle import (
     CLUSTER_HOST,
     PEER_NAME,

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.store.store import SPILL_BYTES
+from kvnode.server.core.store.store import SPILL_BYTES
 from tests.support.chaos.guarantees import check_logs, digests_equal
 from tests.support.processes import LONG_TIMEOUTS, cluster_nodes, running
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.feature_levels import LEVEL
-from kvnode.features import Feature
+from kvnode.server.core.feature_levels import LEVEL
+from kvnode.server.core.features import Feature
 from tests.suites.conformance.comparison import synchronised
 from tests.suites.conformance.random_catalog import (
     agent_requests,

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from kvnode.agent.tasks.background import background
-from kvnode.agent.tasks.configured_services import ConfiguredServices
-from kvnode.config import load
-from kvnode.config.hcl import parse_hcl
+from kvnode.server.agent.tasks.background import background
+from kvnode.server.agent.tasks.configured_services import ConfiguredServices
+from kvnode.server.config import load
+from kvnode.server.config.hcl import parse_hcl
 from tests.support.consul import NODE_NAME
 from tests.support.http.wire import Wire
 

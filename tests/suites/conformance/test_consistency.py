@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode import errors
-from kvnode.replica.facade import Consistency, ReadView
+from kvnode.server.replication.replica.facade import Consistency, ReadView
 from tests.support.http.wire import Kv, Wire
 from tests.support.replicas import ObservedReplica
 

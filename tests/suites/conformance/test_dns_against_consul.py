@@ -18,8 +18,8 @@ from typing import Any
 import pytest
 from dnslib import QTYPE, RCODE, RR, DNSHeader, DNSQuestion, DNSRecord, EDNSOption
 
-from kvnode.config import load
-from kvnode.dns import DnsServer, DnsSettings
+from kvnode.server.api.dns import DnsServer, DnsSettings
+from kvnode.server.config import load
 from tests.suites.conformance.comparison import synchronised
 from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
@@ -151,7 +151,7 @@ PARENT = re.compile(
 
 
 def corrects_consul(query: DNSRecord, theirs: dict[str, Any], mine: dict[str, Any]) -> bool:
-    """Whether Consul deviates from the RFCs here. tests/dns/test_zone.py covers kvnode's responses."""
+    """Whether Consul deviates from the RFCs here. dns/test_zone.py covers kvnode's responses."""
     name, kind = str(query.q.qname).lower(), query.q.qtype
     their_code, my_code = theirs["header"] & 0xF, mine["header"] & 0xF
     if their_code == RCODE.REFUSED:  # Consul omits the OPT record

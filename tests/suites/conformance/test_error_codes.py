@@ -9,7 +9,7 @@ from yarl import URL
 
 from kvnode import errors
 from kvnode.client.failures import error_from_response
-from kvnode.net.error_codes import ERROR_HEADER, REASON_DESCRIPTIONS, ErrorCode
+from kvnode.common.net.error_codes import ERROR_HEADER, REASON_DESCRIPTIONS, ErrorCode
 from scripts.route_docs import lines
 from tests.support.http.wire import Kv
 from tests.support.replicas import ObservedReplica

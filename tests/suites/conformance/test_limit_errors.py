@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from kvnode.config.settings import SETTINGS
+from kvnode.server.config.settings import SETTINGS
 from tests.support.server import HttpNode
 
 

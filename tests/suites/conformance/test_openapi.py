@@ -16,8 +16,8 @@ import pytest
 import requests
 from hypothesis import HealthCheck, Phase, given, settings
 
-from kvnode.gocompat.go_text import parse_duration_ns
-from kvnode.http.query_string import parse_query
+from kvnode.common.gocompat.go_text import parse_duration_ns
+from kvnode.server.api.http.query_string import parse_query
 from tests.support.http.openapi import DOCUMENT, check_json
 from tests.support.ports import free_ports
 from tests.support.processes import Node

@@ -7,9 +7,9 @@ import json
 import pytest
 
 from kvnode import errors
-from kvnode.net.documents.nodes import NodeStatus
-from kvnode.raft.types import Index
-from kvnode.store.commands.kv import KvSet
+from kvnode.common.net.documents.nodes import NodeStatus
+from kvnode.server.core.raft.types import Index
+from kvnode.server.core.store.commands.kv import KvSet
 from tests.suites.conformance.targets import TTL_MIN_MS
 from tests.support.http.wire import Kv, Wire
 from tests.support.replicas import ME, OTHER, THIRD, ObservedReplica

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.formats import FileFormat, read
+from kvnode.common.formats import FileFormat, read
 from tests.suites.consul_clients.programs import Program, Trio
 from tests.support.consul import ROOT, find_consul
 from tests.support.waiting import HANG_S, block_until

@@ -2,8 +2,8 @@
 
 from unittest import mock
 
-from kvnode.agent.startup import heal_corruption
 from kvnode.cli.main import main
+from kvnode.server.agent.startup import heal_corruption
 
 if __name__ == "__main__":
     with mock.patch.object(heal_corruption, "LEADER_WAIT_S", 6.0):

@@ -7,7 +7,7 @@ times.
 from __future__ import annotations
 
 from kvnode.cli.main import main
-from kvnode.disk import spare_segment
+from kvnode.server.replication.disk import spare_segment
 
 if __name__ == "__main__":
     spare_segment.SEGMENT_BYTES_MAX = 512 << 10

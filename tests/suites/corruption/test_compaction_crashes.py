@@ -1,7 +1,7 @@
 """Crash tests at every step of appending, applying, flushing and compacting (RC-10, RC-39).
 
-``tests/disk/test_journal_crashes.py`` covers the log alone, and
-``tests/replica/state/test_recovery.py`` covers snapshot installation. These tests cover how the log and
+``tests/server/replication/disk/test_journal_crashes.py`` covers the log alone, and
+``replica/state/test_recovery.py`` covers snapshot installation. These tests cover how the log and
 the store interact. The store is written without syncing and flushed concurrently, and only then may the
 log be compacted. After any power loss, there must be no gap between store and log, and together they
 must hold every entry that was reported durable.
@@ -13,14 +13,22 @@ import contextlib
 
 import pytest
 
-from kvnode.disk.journal import Compact, JournalCore, Save, open_journal
-from kvnode.disk.snapshots import FileSnapshotStore
-from kvnode.ports import LogBase
-from kvnode.raft.types import Entry, EntryKind, HardState, Index, Membership, NodeId, Term
-from kvnode.replica.codec import decode, encode
-from kvnode.replica.state.recovery import Recovery, recover
-from kvnode.store.commands.kv import KvSet
-from kvnode.store.store import Store
+from kvnode.server.core.raft.types import (
+    Entry,
+    EntryKind,
+    HardState,
+    Index,
+    Membership,
+    NodeId,
+    Term,
+)
+from kvnode.server.core.store.commands.kv import KvSet
+from kvnode.server.core.store.store import Store
+from kvnode.server.replication.disk.journal import Compact, JournalCore, Save, open_journal
+from kvnode.server.replication.disk.snapshots import FileSnapshotStore
+from kvnode.server.replication.ports import LogBase
+from kvnode.server.replication.replica.codec import decode, encode
+from kvnode.server.replication.replica.state.recovery import Recovery, recover
 from tests.support.disk import SimCrash, SimDisk
 from tests.support.store.memory import MemoryEngine, MemoryEngineFactory
 from tests.support.store.reads import list_pairs

@@ -1,7 +1,7 @@
 """A state engine with corrupt files returns a consistent, possibly older, state or an error.
 
 RocksDB alone does not guarantee this. It treats a truncated manifest as an older state and replays the
-newest write-ahead log on top, which leaves a hole in the data. ``kvnode.disk.rocks.milestones`` detects
+newest write-ahead log on top, which leaves a hole in the data. ``disk.rocks.milestones`` detects
 such holes, and these tests fail without it.
 """
 
@@ -17,12 +17,12 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.config import Config
-from kvnode.disk.rocks import RocksEngine, RocksEngineFactory, milestones
-from kvnode.disk.rocks import engine as rocks_engine
 from kvnode.errors import CorruptLog, InvariantBroken
-from kvnode.store.commands.kv import KvSet
-from kvnode.store.store import Store
+from kvnode.server.config import Config
+from kvnode.server.core.store.commands.kv import KvSet
+from kvnode.server.core.store.store import Store
+from kvnode.server.replication.disk.rocks import RocksEngine, RocksEngineFactory, milestones
+from kvnode.server.replication.disk.rocks import engine as rocks_engine
 from tests.support.engine_files import appending_manifests, copy_open, newest_file
 from tests.support.seeds import BASE_SEED
 from tests.support.store.checks import check

@@ -17,16 +17,9 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.config import Config
-from kvnode.disk.data_dir import DataDir
-from kvnode.disk.files import OsFileSystem
-from kvnode.disk.hard_state import _newest
-from kvnode.disk.journal import JournalCore, Operation, Reset, Save
-from kvnode.disk.rocks import RocksEngineFactory
-from kvnode.disk.snapshots import FileSnapshotStore
 from kvnode.errors import CorruptLog, ForeignDirectory, KvnodeError
-from kvnode.ports import LogBase
-from kvnode.raft.types import (
+from kvnode.server.config import Config
+from kvnode.server.core.raft.types import (
     Entry,
     EntryKind,
     HardState,
@@ -38,8 +31,15 @@ from kvnode.raft.types import (
     SnapshotMeta,
     Term,
 )
-from kvnode.replica.codec import decode
-from kvnode.replica.state.recovery import recover
+from kvnode.server.replication.disk.data_dir import DataDir
+from kvnode.server.replication.disk.files import OsFileSystem
+from kvnode.server.replication.disk.hard_state import _newest
+from kvnode.server.replication.disk.journal import JournalCore, Operation, Reset, Save
+from kvnode.server.replication.disk.rocks import RocksEngineFactory
+from kvnode.server.replication.disk.snapshots import FileSnapshotStore
+from kvnode.server.replication.ports import LogBase
+from kvnode.server.replication.replica.codec import decode
+from kvnode.server.replication.replica.state.recovery import recover
 from tests.support.ports import free_ports
 from tests.support.processes import LONG_TIMEOUTS, Node, running
 from tests.support.seeds import BASE_SEED
@@ -101,7 +101,7 @@ def is_at_rest(raft: Path) -> bool:
 
 
 class DirectJournal:
-    """A synchronous implementation of ``kvnode.ports.Journal``."""
+    """A synchronous implementation of ``kvnode.server.replication.ports.Journal``."""
 
     def __init__(self, core: JournalCore) -> None:
         self.core = core

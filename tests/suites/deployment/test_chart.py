@@ -14,8 +14,8 @@ import pytest
 import yaml
 
 from kvnode import __version__
-from kvnode.config.settings import SETTINGS
-from kvnode.net.cluster_hosts import ClusterHosts
+from kvnode.common.net.cluster_hosts import ClusterHosts
+from kvnode.server.config.settings import SETTINGS
 from tests.support.deployment.charts import (
     CHART,
     CRDS,

@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from kvnode import __version__
-from kvnode.config.settings import SETTINGS
+from kvnode.server.config.settings import SETTINGS
 from scripts import chart_docs
 from tests.support.certificates import Files
 from tests.support.deployment.charts import CHART, ROOT, render, the

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from kvnode.config.invocation import ENTRY_POINT
+from kvnode.server.config.invocation import ENTRY_POINT
 from tests.support.deployment.charts import ROOT
 
 DOCKERFILE = ROOT / "Dockerfile"

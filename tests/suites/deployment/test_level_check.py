@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 
 from kvnode import __version__
-from kvnode.feature_levels import LEVEL_FLOOR
-from kvnode.features import RELEASES
+from kvnode.server.core.feature_levels import LEVEL_FLOOR
+from kvnode.server.core.features import RELEASES
 from tests.support.deployment.charts import CHART, render, the
 
 pytestmark = pytest.mark.integration

@@ -13,8 +13,8 @@ import pytest
 import yaml
 
 from kvnode import __version__
-from kvnode.config.loading import LoadedConfig, load
-from kvnode.net.cluster_hosts import ClusterHosts
+from kvnode.common.net.cluster_hosts import ClusterHosts
+from kvnode.server.config.loading import LoadedConfig, load
 from tests.support.deployment.charts import (
     KUBECTLS,
     KUBERNETES,

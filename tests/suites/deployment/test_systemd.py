@@ -19,7 +19,7 @@ from tempfile import mkdtemp
 import pytest
 
 from kvnode import __version__
-from kvnode.features import RELEASES
+from kvnode.server.core.features import RELEASES
 from tests.support import released
 from tests.support.distributions import needed
 from tests.support.examples import Terminal, terminal

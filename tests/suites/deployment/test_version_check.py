@@ -14,7 +14,7 @@ from unittest import mock
 import pytest
 
 from kvnode.cli.cluster.version_check import data_problem
-from kvnode.feature_levels import LEVEL
+from kvnode.server.core.feature_levels import LEVEL
 from tests.support import released
 from tests.support.deployment.charts import CHOSEN, Object, render, the
 

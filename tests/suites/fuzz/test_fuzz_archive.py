@@ -14,12 +14,12 @@ from functools import cache
 
 import pytest
 
-from kvnode.backup.archive import load, open_container
 from kvnode.errors import BadArchive
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.restore import RestoreFinish, RestorePiece
-from kvnode.store.encoding.validation import INT64_MAX
-from kvnode.store.store import Store
+from kvnode.server.api.backup.archive import load, open_container
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.restore import RestoreFinish, RestorePiece
+from kvnode.server.core.store.encoding.validation import INT64_MAX
+from kvnode.server.core.store.store import Store
 from tests.suites.fuzz.harness import fuzz, in_every_tier, mutate
 from tests.support.archives import CONSUL, SESSION, archive, key, meta, state, sums, tar
 from tests.support.store.checks import check

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.config import SETTINGS, Config, load
 from kvnode.errors import SettingError
+from kvnode.server.config import SETTINGS, Config, load
 from tests.suites.fuzz.harness import fuzz, in_every_tier, mutate, text, value
 
 WORDS = ("8500", "-1", "0", "1e999", "nan", "inf", "64MiB", "1.5s", "1m30s", "9" * 400, "9" * 5000,

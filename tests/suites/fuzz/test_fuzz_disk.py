@@ -15,16 +15,8 @@ from zlib import crc32
 
 import pytest
 
-from kvnode.disk.base_file import BaseRecord, decode_base, encode_base
-from kvnode.disk.files import SECTOR
-from kvnode.disk.hard_state import HARD_STATE_NAME, HardStateFile
-from kvnode.disk.identity import IDENTITY_NAME, open_identity
-from kvnode.disk.log_format import LogEnd, encode_frame, encode_seal
-from kvnode.disk.raft_log import SegmentedLog
-from kvnode.disk.snapshots import FileSnapshotStore
 from kvnode.errors import CorruptLog, ForeignDirectory
-from kvnode.ports import LogBase
-from kvnode.raft.types import (
+from kvnode.server.core.raft.types import (
     ZERO,
     Entry,
     EntryKind,
@@ -37,6 +29,14 @@ from kvnode.raft.types import (
     SnapshotMeta,
     Term,
 )
+from kvnode.server.replication.disk.base_file import BaseRecord, decode_base, encode_base
+from kvnode.server.replication.disk.files import SECTOR
+from kvnode.server.replication.disk.hard_state import HARD_STATE_NAME, HardStateFile
+from kvnode.server.replication.disk.identity import IDENTITY_NAME, open_identity
+from kvnode.server.replication.disk.log_format import LogEnd, encode_frame, encode_seal
+from kvnode.server.replication.disk.raft_log import SegmentedLog
+from kvnode.server.replication.disk.snapshots import FileSnapshotStore
+from kvnode.server.replication.ports import LogBase
 from tests.suites.fuzz.harness import INTERESTING, fuzz, in_every_tier, mutate, value
 from tests.support.disk import SimDisk
 
@@ -101,7 +101,7 @@ def log_case(rng: random.Random) -> None:
         names(error, "/d")
         return
     # Zeroed frames at the end of the log look like torn writes, so an earlier state is acceptable.
-    # Other corruption is not; ``tests/disk/test_log_format.py`` covers bit flips and truncation.
+    # Other corruption is not; ``disk/test_log_format.py`` covers bit flips and truncation.
     assert tuple(entries) in history, "the log never had these entries"
     log.append([entry(log.last_index + 1, 9, 30)])
     log.close()

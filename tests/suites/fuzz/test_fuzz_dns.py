@@ -9,7 +9,7 @@ from functools import cache
 
 from dnslib import DNSError, DNSRecord
 
-from kvnode.dns import DnsServer, DnsSettings
+from kvnode.server.api.dns import DnsServer, DnsSettings
 from tests.suites.fuzz.harness import fuzz, in_every_tier, mutate
 from tests.support.replicas import ObservedReplica
 

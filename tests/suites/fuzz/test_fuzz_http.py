@@ -16,19 +16,19 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from kvnode.gocompat.go_text import parse_duration_ns, parse_uint, quote
-from kvnode.http import HttpSettings
-from kvnode.http.messages import Response, header_pairs
-from kvnode.http.operations import Read, Write
-from kvnode.http.paths import resolve
-from kvnode.http.query_options import parse_options
-from kvnode.http.query_string import encode_query, parse_query
-from kvnode.http.router import Router
-from kvnode.http.routes.keys import kv
-from kvnode.http.server.headers import HeadParser, RequestHead
-from kvnode.store.commands.base import Command, check_command
-from kvnode.store.commands.idempotency import Idempotent
-from kvnode.store.commands.sessions import SessionCreate
+from kvnode.common.gocompat.go_text import parse_duration_ns, parse_uint, quote
+from kvnode.server.api.http import HttpSettings
+from kvnode.server.api.http.messages import Response, header_pairs
+from kvnode.server.api.http.operations import Read, Write
+from kvnode.server.api.http.paths import resolve
+from kvnode.server.api.http.query_options import parse_options
+from kvnode.server.api.http.query_string import encode_query, parse_query
+from kvnode.server.api.http.router import Router
+from kvnode.server.api.http.routes.keys import kv
+from kvnode.server.api.http.server.headers import HeadParser, RequestHead
+from kvnode.server.core.store.commands.base import Command, check_command
+from kvnode.server.core.store.commands.idempotency import Idempotent
+from kvnode.server.core.store.commands.sessions import SessionCreate
 from tests.suites.fuzz.harness import (
     INTERESTING,
     fuzz,

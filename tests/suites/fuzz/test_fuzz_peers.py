@@ -15,10 +15,10 @@ from typing import Any, get_args
 import msgpack
 import pytest
 
+from kvnode.common.scheduling.steps import finish
 from kvnode.errors import LeadershipLost, NotLeader, Overloaded, RemoteProtocolError, Timeout
-from kvnode.ports import Hello
-from kvnode.raft import messages as raft
-from kvnode.raft.types import (
+from kvnode.server.core.raft import messages as raft
+from kvnode.server.core.raft.types import (
     Entry,
     EntryKind,
     Index,
@@ -29,15 +29,31 @@ from kvnode.raft.types import (
     SnapshotMeta,
     Term,
 )
-from kvnode.replica.codec import decode_foreign, decoding_result, encode
-from kvnode.replica.membership.joining.bootstrap import Pledge
-from kvnode.scheduling.steps import finish
-from kvnode.store.commands.base import check_command
-from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
-from kvnode.transport import framing
-from kvnode.transport.codec import decode_error, decode_message, encode_error, encode_message
-from kvnode.transport.framing import FrameDecoder, check_plain, pack_frame, unpack_frame
-from kvnode.transport.handshake import Lane, RejectReason, hello_frame, parse_hello, parse_refused
+from kvnode.server.core.store.commands.base import check_command
+from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
+from kvnode.server.replication.ports import Hello
+from kvnode.server.replication.replica.codec import decode_foreign, decoding_result, encode
+from kvnode.server.replication.replica.membership.joining.bootstrap import Pledge
+from kvnode.server.replication.transport import framing
+from kvnode.server.replication.transport.codec import (
+    decode_error,
+    decode_message,
+    encode_error,
+    encode_message,
+)
+from kvnode.server.replication.transport.framing import (
+    FrameDecoder,
+    check_plain,
+    pack_frame,
+    unpack_frame,
+)
+from kvnode.server.replication.transport.handshake import (
+    Lane,
+    RejectReason,
+    hello_frame,
+    parse_hello,
+    parse_refused,
+)
 from tests.suites.fuzz.harness import INTERESTING, fuzz, in_every_tier, mutate, value
 
 A, B = NodeId("a" * 36), NodeId("b" * 36)

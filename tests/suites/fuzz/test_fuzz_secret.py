@@ -15,17 +15,27 @@ from typing import Any
 
 import pytest
 
+from kvnode.common.scheduling.alarm import Alarm
 from kvnode.errors import RemoteProtocolError
-from kvnode.ports import Hello
-from kvnode.raft.types import NodeId
-from kvnode.scheduling.alarm import Alarm
-from kvnode.transport import framing
-from kvnode.transport.connection import PeerConnection
-from kvnode.transport.framing import FrameDecoder, pack_frame, unpack_frame
-from kvnode.transport.handshake import Lane, RejectReason, hello_frame, refused_frame
-from kvnode.transport.reports import Reports
-from kvnode.transport.secret import PeerSecrets, Proof, challenge_frame, parse_secrets
-from kvnode.transport.settings import TransportSettings
+from kvnode.server.core.raft.types import NodeId
+from kvnode.server.replication.ports import Hello
+from kvnode.server.replication.transport import framing
+from kvnode.server.replication.transport.connection import PeerConnection
+from kvnode.server.replication.transport.framing import FrameDecoder, pack_frame, unpack_frame
+from kvnode.server.replication.transport.handshake import (
+    Lane,
+    RejectReason,
+    hello_frame,
+    refused_frame,
+)
+from kvnode.server.replication.transport.reports import Reports
+from kvnode.server.replication.transport.secret import (
+    PeerSecrets,
+    Proof,
+    challenge_frame,
+    parse_secrets,
+)
+from kvnode.server.replication.transport.settings import TransportSettings
 from tests.suites.fuzz.harness import fuzz, in_every_tier, mutate, value
 
 OURS = Hello(1, "cluster", NodeId("a" * 36), "n-0", 3, "host:8300", "host:8500", 3)

@@ -18,11 +18,11 @@ from zlib import crc32
 import pytest
 
 from kvnode.errors import CorruptLog
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.encoding import history, records
-from kvnode.store.snapshot import load
-from kvnode.store.store import Store
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.server.core.store.encoding import history, records
+from kvnode.server.core.store.snapshot import load
+from kvnode.server.core.store.store import Store
 from tests.suites.fuzz.harness import INTERESTING, fuzz, in_every_tier, mutate
 from tests.support.store.memory import MemoryEngine
 

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import aiohttp
 
-from kvnode.agent.settings import volume_bytes
-from kvnode.feature_levels import LEVEL
-from kvnode.space.thresholds import Thresholds
+from kvnode.server.agent.settings import volume_bytes
+from kvnode.server.core.feature_levels import LEVEL
+from kvnode.server.replication.space.thresholds import Thresholds
 from tests.suites.lived_in import hosting
 from tests.suites.lived_in.application import Timing
 from tests.suites.lived_in.hosting import (

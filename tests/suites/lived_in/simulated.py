@@ -14,16 +14,16 @@ from dataclasses import replace
 from typing import Any
 from unittest import mock
 
-from kvnode.agent.checks import runner
-from kvnode.agent.settings import fit_to_size
-from kvnode.agent.tasks.cluster_address import Handover
-from kvnode.auth.enforcer import AccessControl
-from kvnode.catalog.ownership import Ownership
-from kvnode.dns.server import DnsServer
-from kvnode.dns.settings import DnsSettings
-from kvnode.http.context import HttpContext, HttpSettings
-from kvnode.http.server import server as http_server
-from kvnode.replica.settings import ReplicaSettings
+from kvnode.server.agent.checks import runner
+from kvnode.server.agent.settings import fit_to_size
+from kvnode.server.agent.tasks.cluster_address import Handover
+from kvnode.server.api.auth.enforcer import AccessControl
+from kvnode.server.api.dns.server import DnsServer
+from kvnode.server.api.dns.settings import DnsSettings
+from kvnode.server.api.http.context import HttpContext, HttpSettings
+from kvnode.server.api.http.server import server as http_server
+from kvnode.server.core.catalog.ownership import Ownership
+from kvnode.server.replication.replica.settings import ReplicaSettings
 from tests.suites.lived_in import hosting
 from tests.suites.lived_in.application import Application, Timing
 from tests.suites.lived_in.hosting import CLUSTER_HOST, SERVERS, SLOW_SYNC_S, Fault, Streams

@@ -13,7 +13,7 @@ from functools import partial
 import dns.message
 import dns.rcode
 
-from kvnode.acl.builtin import ANONYMOUS_ID
+from kvnode.server.core.acl.builtin import ANONYMOUS_ID
 from tests.suites.lived_in.application import Application, Client, now
 from tests.suites.lived_in.hosting import CLUSTER_HOST, token_of
 from tests.support.http.plain_http import NeverSent, NoResponse, StreamConnection

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from kvnode.http.admission import REJECTED_CONNECTIONS_MAX, AdmissionControl
+from kvnode.server.api.http.admission import REJECTED_CONNECTIONS_MAX, AdmissionControl
 from tests.support.server import HttpNode, Start, start
 from tests.support.waiting import until
 
@@ -89,7 +89,7 @@ async def test_slow_headers_time_out(
     Further bytes must not trigger a connection reset, or the client might never see the response.
     """
     monkeypatch.setattr(
-        "kvnode.http.server.fast_path.connection.LINGER_S", 60.0 if long_linger else 0.1
+        "kvnode.server.api.http.server.fast_path.connection.LINGER_S", 60.0 if long_linger else 0.1
     )
     node = await start(receive_timeout_s=0.3)
     reader, writer = await node.connect()

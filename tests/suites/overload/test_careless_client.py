@@ -16,7 +16,7 @@ import aiohttp
 import pytest
 from dnslib import DNSRecord
 
-from kvnode.agent.startup.file_limit import raise_file_limit
+from kvnode.server.agent.startup.file_limit import raise_file_limit
 from tests.support.acl.logins import CONFIG, signed
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.ports import free_ports

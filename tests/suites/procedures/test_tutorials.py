@@ -151,7 +151,7 @@ def test_benchmark(terminal: Terminal) -> None:
         search = page.next("--find-capacity").text.replace(
             "--duration 5", "--duration 1 --max-rate 100"
         )
-        # The verdict depends on the machine's speed, so tests/bench checks it on virtual time.
+        # The verdict depends on the machine's speed, so tests/cli/bench checks it on virtual time.
         # A step is repeated until it has enough requests, and the median needs the fewest.
         terminal.run(search.strip().replace("p99<", "p50<") + " || [ $? = 1 ]")
         assert "by load" in (terminal.folder / "capacity.html").read_text()

@@ -3,42 +3,42 @@
 Each bug is listed with the more detailed tests that cover it. A test below checks that they exist.
 
 - a crash between a snapshot's rename and log compaction leaves a gap (PySyncObj)
-    tests/replica/state/test_recovery.py::test_power_loss_at_any_step_of_the_installation_is_recovered
-    tests/replica/state/test_recovery.py::test_power_loss_at_any_step_of_the_recovery_is_recovered
-    tests/replica/state/test_recovery.py::test_crash_between_any_two_disk_operations_is_recovered
+    tests/server/replication/replica/state/test_recovery.py::test_power_loss_at_any_step_of_the_installation_is_recovered
+    tests/server/replication/replica/state/test_recovery.py::test_power_loss_at_any_step_of_the_recovery_is_recovered
+    tests/server/replication/replica/state/test_recovery.py::test_crash_between_any_two_disk_operations_is_recovered
     tests/suites/corruption/test_compaction_crashes.py::test_power_loss_at_any_step_leaves_no_gap_between_store_and_log
-    tests/disk/test_journal_crashes.py::test_after_a_crash_at_any_operation_the_old_or_the_new_state_is_found
+    tests/server/replication/disk/test_journal_crashes.py::test_after_a_crash_at_any_operation_the_old_or_the_new_state_is_found
 - after a full restart nothing is committed any more (raftos)
     tests/suites/chaos/test_kill.py::test_acknowledged_writes_survive_sigkill_of_all_nodes
-    tests/raft/test_paper.py::test_5_3_a_commit_covers_all_preceding_entries_of_earlier_leaders
+    tests/server/core/raft/test_paper.py::test_5_3_a_commit_covers_all_preceding_entries_of_earlier_leaders
 - a duplicate, late or empty AppendEntries truncates valid entries (raftos)
-    tests/raft/test_log.py::test_log_is_truncated_only_at_a_conflict
-    tests/raft/test_paper.py::test_5_5_requests_are_idempotent
-    tests/raft/scripts/append_never_truncates.txt
+    tests/server/core/raft/test_log.py::test_log_is_truncated_only_at_a_conflict
+    tests/server/core/raft/test_paper.py::test_5_5_requests_are_idempotent
+    tests/server/core/raft/scripts/append_never_truncates.txt
 - two votes in one term, around a restart (raftos)
-    tests/raft/test_paper.py::test_3_8_a_vote_survives_a_restart
-    tests/raft/test_election.py::test_one_vote_per_term_is_granted_idempotently
-    tests/disk/test_hard_state.py::test_term_never_decreases_and_vote_never_changes
-    tests/replica/test_replica.py::test_vote_is_sent_only_after_it_is_durable
+    tests/server/core/raft/test_paper.py::test_3_8_a_vote_survives_a_restart
+    tests/server/core/raft/test_election.py::test_one_vote_per_term_is_granted_idempotently
+    tests/server/replication/disk/test_hard_state.py::test_term_never_decreases_and_vote_never_changes
+    tests/server/replication/replica/test_replica.py::test_vote_is_sent_only_after_it_is_durable
 - an old leader with a longer log breaks the new one, or never rejoins (raftos)
-    tests/raft/test_paper.py::test_5_3_figure_7_each_follower_converges_to_the_leaders_log
-    tests/raft/scripts/leader_rolled_back.txt
+    tests/server/core/raft/test_paper.py::test_5_3_figure_7_each_follower_converges_to_the_leaders_log
+    tests/server/core/raft/scripts/leader_rolled_back.txt
 - a write's future is resolved by another entry at its index, or never (raftos, PySyncObj)
-    tests/replica/requests/test_pending.py::test_write_whose_index_is_reused_has_an_unknown_outcome
-    tests/replica/requests/test_pending.py::test_write_has_no_effect_if_another_entry_commits_at_its_index
-    tests/replica/requests/test_pending.py::test_shutdown_fails_requests_in_every_stage
+    tests/server/replication/replica/requests/test_pending.py::test_write_whose_index_is_reused_has_an_unknown_outcome
+    tests/server/replication/replica/requests/test_pending.py::test_write_has_no_effect_if_another_entry_commits_at_its_index
+    tests/server/replication/replica/requests/test_pending.py::test_shutdown_fails_requests_in_every_stage
 - half of an even number counts as a majority (raftos)
-    tests/raft/test_quorum.py::test_a_majority_is_more_than_half
-    tests/raft/test_quorum.py::test_commit_table
+    tests/server/core/raft/test_quorum.py::test_a_majority_is_more_than_half
+    tests/server/core/raft/test_quorum.py::test_commit_table
 - a value too large for the wire hangs every later write (raftos)
     tests/suites/conformance/test_bad_input.py::test_a_600_kib_value_is_413_on_both_routes
-    tests/replica/requests/test_forwarding.py::test_invalid_write_is_rejected_without_affecting_its_batch
+    tests/server/replication/replica/requests/test_forwarding.py::test_invalid_write_is_rejected_without_affecting_its_batch
 - a leader in a minority partition keeps serving reads (PySyncObj)
-    tests/raft/test_read_index.py::test_a_read_waits_for_a_quorum_of_a_round_that_began_after_it
-    tests/raft/test_paper.py::test_6_2_a_leader_without_a_quorum_steps_down
-    tests/raft/scripts/read_old_leader.txt
+    tests/server/core/raft/test_read_index.py::test_a_read_waits_for_a_quorum_of_a_round_that_began_after_it
+    tests/server/core/raft/test_paper.py::test_6_2_a_leader_without_a_quorum_steps_down
+    tests/server/core/raft/scripts/read_old_leader.txt
 - a node that rejoins with a higher term deposes a healthy leader (raftos, PySyncObj)
-    tests/raft/test_paper.py::test_9_6_pre_vote_a_partitioned_server_does_not_depose_the_leader
+    tests/server/core/raft/test_paper.py::test_9_6_pre_vote_a_partitioned_server_does_not_depose_the_leader
     tests/suites/chaos/test_identity.py::test_an_old_volume_of_a_removed_member_comes_back_as_a_new_incarnation
 """
 
@@ -51,12 +51,12 @@ from pathlib import Path
 import pytest
 
 from kvnode.errors import LeadershipLost, RemoteProtocolError
-from kvnode.http import HttpSettings
-from kvnode.http.messages import Response
-from kvnode.raft.messages import AppendEntries
-from kvnode.raft.types import HardState, Index, LogId, NodeId, Term
-from kvnode.replica.codec import decode_foreign, encode
-from kvnode.store.commands.kv import KvSet
+from kvnode.server.api.http import HttpSettings
+from kvnode.server.api.http.messages import Response
+from kvnode.server.core.raft.messages import AppendEntries
+from kvnode.server.core.raft.types import HardState, Index, LogId, NodeId, Term
+from kvnode.server.core.store.commands.kv import KvSet
+from kvnode.server.replication.replica.codec import decode_foreign, encode
 from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.http.kv_requests import parse_kv
 

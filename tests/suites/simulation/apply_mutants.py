@@ -6,21 +6,25 @@ from collections.abc import Callable, Collection
 from typing import Any
 from unittest import mock
 
-from kvnode.ports import Done
-from kvnode.replica.state.applier import Applier
-from kvnode.replica.state.restored_state import Rebuilt
-from kvnode.replica.state.restoring import Restorer
-from kvnode.scheduling.steps import Steps
-from kvnode.store.batch import Batch
-from kvnode.store.commands import restore_catalog
-from kvnode.store.commands.base import HANDLERS
-from kvnode.store.commands.restore import RestoreFinish, RestorePiece, stage
-from kvnode.store.commands.restore_catalog import CatalogMerge
-from kvnode.store.encoding.records import ACL
-from kvnode.store.engine import StagedBatch, Write
-from kvnode.store.precompute import PrecomputedCommand, PrecomputedEntry, PrecomputedTree
-from kvnode.store.results import Result
-from kvnode.store.snapshot import read_chunk
+from kvnode.common.scheduling.steps import Steps
+from kvnode.server.core.store.batch import Batch
+from kvnode.server.core.store.commands import restore_catalog
+from kvnode.server.core.store.commands.base import HANDLERS
+from kvnode.server.core.store.commands.restore import RestoreFinish, RestorePiece, stage
+from kvnode.server.core.store.commands.restore_catalog import CatalogMerge
+from kvnode.server.core.store.encoding.records import ACL
+from kvnode.server.core.store.engine import StagedBatch, Write
+from kvnode.server.core.store.precompute import (
+    PrecomputedCommand,
+    PrecomputedEntry,
+    PrecomputedTree,
+)
+from kvnode.server.core.store.results import Result
+from kvnode.server.core.store.snapshot import read_chunk
+from kvnode.server.replication.ports import Done
+from kvnode.server.replication.replica.state.applier import Applier
+from kvnode.server.replication.replica.state.restored_state import Rebuilt
+from kvnode.server.replication.replica.state.restoring import Restorer
 from tests.suites.simulation.mutant import replaces
 from tests.support.store.memory import MemoryEngine, StagedRows
 

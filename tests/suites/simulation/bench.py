@@ -16,19 +16,19 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from kvnode.errors import KvnodeError, NotNow, TookEffect
-from kvnode.http.messages import Response
-from kvnode.ports import Done
-from kvnode.raft.types import Entry, EntryKind, Membership
-from kvnode.replica.codec import decode, stamp_of
-from kvnode.replica.facade import Consistency, ReadView
-from kvnode.replica.replica import Replica
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.restore import RestoreDrop, RestoreFinish
-from kvnode.store.commands.sessions import KvLock
-from kvnode.store.encoding.history import parse_stamp
-from kvnode.store.rebuild import Rebuild
-from kvnode.store.results import Result, TxnErrorReason, TxnOutcome, Value
-from kvnode.store.store import Store
+from kvnode.server.api.http.messages import Response
+from kvnode.server.core.raft.types import Entry, EntryKind, Membership
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.restore import RestoreDrop, RestoreFinish
+from kvnode.server.core.store.commands.sessions import KvLock
+from kvnode.server.core.store.encoding.history import parse_stamp
+from kvnode.server.core.store.rebuild import Rebuild
+from kvnode.server.core.store.results import Result, TxnErrorReason, TxnOutcome, Value
+from kvnode.server.core.store.store import Store
+from kvnode.server.replication.ports import Done
+from kvnode.server.replication.replica.codec import decode, stamp_of
+from kvnode.server.replication.replica.facade import Consistency, ReadView
+from kvnode.server.replication.replica.replica import Replica
 from tests.suites.simulation.node import SimNode
 from tests.support.clock import NodeClock, World
 from tests.support.linearizability.operations import Recorder

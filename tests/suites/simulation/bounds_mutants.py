@@ -7,9 +7,9 @@ from contextlib import contextmanager
 from typing import Any
 from unittest import mock
 
-from kvnode.raft import replication
-from kvnode.raft.core import Core
-from kvnode.raft.progress import Progress
+from kvnode.server.core.raft import replication
+from kvnode.server.core.raft.core import Core
+from kvnode.server.core.raft.progress import Progress
 from tests.suites.simulation.mutant import plant
 from tests.suites.simulation.swarm import ABSENCE
 

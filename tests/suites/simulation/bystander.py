@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from kvnode.errors import PeerUnreachable
-from kvnode.replica.settings import ReplicaSettings
+from kvnode.server.replication.replica.settings import ReplicaSettings
 from tests.suites.simulation.node import SimNode
 from tests.support import mistakes
 from tests.support.bystanders import Bystander

@@ -17,15 +17,15 @@ from typing import Any
 from unittest import mock
 
 from kvnode.errors import ApiServerFailed, CorruptLog, KvnodeError, PeerUnreachable, Removed
-from kvnode.feature_levels import LEVEL_FLOOR
-from kvnode.ports import Done, Scale
-from kvnode.raft.rawnode import RawNode
-from kvnode.raft.types import NodeId
-from kvnode.replica.requests import large_commands
-from kvnode.replica.settings import ReplicaSettings
-from kvnode.store import store
-from kvnode.store.commands.base import Command, unwrap
-from kvnode.store.commands.kv import KvSet
+from kvnode.server.core.feature_levels import LEVEL_FLOOR
+from kvnode.server.core.raft.rawnode import RawNode
+from kvnode.server.core.raft.types import NodeId
+from kvnode.server.core.store import store
+from kvnode.server.core.store.commands.base import Command, unwrap
+from kvnode.server.core.store.commands.kv import KvSet
+from kvnode.server.replication.ports import Done, Scale
+from kvnode.server.replication.replica.requests import large_commands
+from kvnode.server.replication.replica.settings import ReplicaSettings
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.nemesis import Nemesis
 from tests.suites.simulation.node import SimNode

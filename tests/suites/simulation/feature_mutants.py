@@ -5,30 +5,30 @@ from __future__ import annotations
 from typing import Any
 from unittest import mock
 
-from kvnode.http import blocking
-from kvnode.replica import watches
-from kvnode.replica.clocks import session_timers
-from kvnode.replica.clocks.check_timers import CheckTimers
-from kvnode.replica.clocks.lock_delays import LockDelays
-from kvnode.replica.clocks.renewals import Renewals
-from kvnode.replica.clocks.session_timers import SessionTimers
-from kvnode.replica.facade import LINEARIZABLE
-from kvnode.replica.membership.joining.rollback import RollbackDetector
-from kvnode.replica.membership.operation.level_floor import LevelFloor
-from kvnode.replica.membership.operation.upgrade import Upgrade
-from kvnode.scheduling.steps import Steps, finish
-from kvnode.store.batch import Batch
-from kvnode.store.cache.watches import RowWatches
-from kvnode.store.commands import catalog_apply, kv_put, sessions, txn_apply
-from kvnode.store.commands.acl import Permitted
-from kvnode.store.commands.kv import KvDelete
-from kvnode.store.commands.sessions import KvLock, KvUnlock
-from kvnode.store.commands.table import HANDLERS
-from kvnode.store.commands.txn import Txn
-from kvnode.store.encoding.catalog import Check
-from kvnode.store.encoding.records import KV, decode_key, key_range
-from kvnode.store.results import Result
-from kvnode.store.view import View
+from kvnode.common.scheduling.steps import Steps, finish
+from kvnode.server.api.http import blocking
+from kvnode.server.core.store.batch import Batch
+from kvnode.server.core.store.cache.watches import RowWatches
+from kvnode.server.core.store.commands import catalog_apply, kv_put, sessions, txn_apply
+from kvnode.server.core.store.commands.acl import Permitted
+from kvnode.server.core.store.commands.kv import KvDelete
+from kvnode.server.core.store.commands.sessions import KvLock, KvUnlock
+from kvnode.server.core.store.commands.table import HANDLERS
+from kvnode.server.core.store.commands.txn import Txn
+from kvnode.server.core.store.encoding.catalog import Check
+from kvnode.server.core.store.encoding.records import KV, decode_key, key_range
+from kvnode.server.core.store.results import Result
+from kvnode.server.core.store.view import View
+from kvnode.server.replication.replica import watches
+from kvnode.server.replication.replica.clocks import session_timers
+from kvnode.server.replication.replica.clocks.check_timers import CheckTimers
+from kvnode.server.replication.replica.clocks.lock_delays import LockDelays
+from kvnode.server.replication.replica.clocks.renewals import Renewals
+from kvnode.server.replication.replica.clocks.session_timers import SessionTimers
+from kvnode.server.replication.replica.facade import LINEARIZABLE
+from kvnode.server.replication.replica.membership.joining.rollback import RollbackDetector
+from kvnode.server.replication.replica.membership.operation.level_floor import LevelFloor
+from kvnode.server.replication.replica.membership.operation.upgrade import Upgrade
 from tests.suites.simulation.mutant import plant, replaces, replacing
 
 # -- sessions and locks ---------------------------------------------------------------------------

@@ -11,7 +11,7 @@ stay writable, whichever addresses the other one takes over.
 from __future__ import annotations
 
 from kvnode.errors import ClusterReplaced, CorruptLog, Removed
-from kvnode.store.commands.sessions import KvPut
+from kvnode.server.core.store.commands.sessions import KvPut
 from tests.support import bystanders, mistakes
 from tests.support.clock import derive
 from tests.support.cluster import Machine

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from kvnode.replica.clocks import heartbeats
-from kvnode.replica.clocks.heartbeats import Heartbeats
-from kvnode.replica.clocks.unapplied_checks import UnappliedChecks
-from kvnode.store.commands.catalog import Deregister
-from kvnode.store.commands.table import DECLARATIONS
+from kvnode.server.core.store.commands.catalog import Deregister
+from kvnode.server.core.store.commands.table import DECLARATIONS
+from kvnode.server.replication.replica.clocks import heartbeats
+from kvnode.server.replication.replica.clocks.heartbeats import Heartbeats
+from kvnode.server.replication.replica.clocks.unapplied_checks import UnappliedChecks
 from tests.suites.simulation.mutant import plant, replaces, replacing
 
 _WORKLOADS = ("heartbeats",)

@@ -4,15 +4,20 @@ from __future__ import annotations
 
 from typing import Any
 
-from kvnode.replica.watches import Watches
-from kvnode.scheduling.steps import finish
-from kvnode.store.batch import Batch
-from kvnode.store.commands import history, purge
-from kvnode.store.commands.history import TrimHistory
-from kvnode.store.commands.table import HANDLERS
-from kvnode.store.encoding.history import change_key, encode_inline, encode_revision, revision_key
-from kvnode.store.encoding.records import Cause
-from kvnode.store.results import Result
+from kvnode.common.scheduling.steps import finish
+from kvnode.server.core.store.batch import Batch
+from kvnode.server.core.store.commands import history, purge
+from kvnode.server.core.store.commands.history import TrimHistory
+from kvnode.server.core.store.commands.table import HANDLERS
+from kvnode.server.core.store.encoding.history import (
+    change_key,
+    encode_inline,
+    encode_revision,
+    revision_key,
+)
+from kvnode.server.core.store.encoding.records import Cause
+from kvnode.server.core.store.results import Result
+from kvnode.server.replication.replica.watches import Watches
 from tests.suites.simulation.mutant import plant, replaces
 from tests.support.planted import rewriting
 

@@ -9,8 +9,8 @@ must form. A second one may then appear only in the two cases that no node can d
 
 from __future__ import annotations
 
-from kvnode.raft.types import Membership
-from kvnode.store.commands.kv import KvSet
+from kvnode.server.core.raft.types import Membership
+from kvnode.server.core.store.commands.kv import KvSet
 from tests.support.clock import derive
 from tests.support.cluster import Machine
 from tests.support.join_graphs import founders, is_complete, join_graph

@@ -5,18 +5,18 @@ from __future__ import annotations
 from typing import Any
 from unittest import mock
 
-from kvnode.replica.clocks.key_timers import KeyTimers
-from kvnode.replica.known_time import KnownTime, Span
-from kvnode.scheduling.steps import Steps
-from kvnode.store.batch import Batch
-from kvnode.store.commands import kv_copy, kv_expiry
-from kvnode.store.commands.idempotency import Idempotent
-from kvnode.store.commands.kv_copy import KvCopy
-from kvnode.store.commands.kv_expiry import KvExpire
-from kvnode.store.commands.table import HANDLERS
-from kvnode.store.encoding.records import KV, Cause
-from kvnode.store.encoding.ttls import KeyTtl
-from kvnode.store.results import Result
+from kvnode.common.scheduling.steps import Steps
+from kvnode.server.core.store.batch import Batch
+from kvnode.server.core.store.commands import kv_copy, kv_expiry
+from kvnode.server.core.store.commands.idempotency import Idempotent
+from kvnode.server.core.store.commands.kv_copy import KvCopy
+from kvnode.server.core.store.commands.kv_expiry import KvExpire
+from kvnode.server.core.store.commands.table import HANDLERS
+from kvnode.server.core.store.encoding.records import KV, Cause
+from kvnode.server.core.store.encoding.ttls import KeyTtl
+from kvnode.server.core.store.results import Result
+from kvnode.server.replication.replica.clocks.key_timers import KeyTimers
+from kvnode.server.replication.replica.known_time import KnownTime, Span
 from tests.suites.simulation.mutant import plant, replaces
 
 

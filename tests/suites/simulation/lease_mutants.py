@@ -7,11 +7,11 @@ from contextlib import contextmanager
 from typing import Any
 from unittest import mock
 
-from kvnode.raft import lease, rawnode
-from kvnode.raft.core import Core
-from kvnode.raft.messages import LeaseReply
-from kvnode.raft.types import NodeId
-from kvnode.replica.lease import LeaderLease
+from kvnode.server.core.raft import lease, rawnode
+from kvnode.server.core.raft.core import Core
+from kvnode.server.core.raft.messages import LeaseReply
+from kvnode.server.core.raft.types import NodeId
+from kvnode.server.replication.replica.lease import LeaderLease
 from tests.suites.simulation.mutant import plant, replacing
 from tests.support.clock import NodeClock
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from enum import Enum
 from functools import cache
 
-from kvnode.replica.lifecycle import TRANSITIONS, Participation
-from kvnode.replica.replica import Replica
+from kvnode.server.replication.replica.lifecycle import TRANSITIONS, Participation
+from kvnode.server.replication.replica.replica import Replica
 from tests.support.raft.checkers import Violation
 
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from kvnode.disk.log_format import verify_frames
-from kvnode.replica.membership.leaving.leave_request import LeaveRequest
-from kvnode.replica.state.purged_entries import EntryEraser
-from kvnode.replica.wall_clock import WallClock
+from kvnode.server.replication.disk.log_format import verify_frames
+from kvnode.server.replication.replica.membership.leaving.leave_request import LeaveRequest
+from kvnode.server.replication.replica.state.purged_entries import EntryEraser
+from kvnode.server.replication.replica.wall_clock import WallClock
 from tests.suites.simulation.mutant import plant
 from tests.support.planted import rewriting
 

@@ -6,13 +6,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from kvnode.disk.files import SECTOR
-from kvnode.disk.hard_state import _newest
-from kvnode.disk.log_format import NOWHERE, LogEnd, SegmentHeader, scan
 from kvnode.errors import KvnodeError
-from kvnode.feature_levels import LEVEL_FLOOR
-from kvnode.raft.types import Membership, NodeId
-from kvnode.store.commands.kv import KvDelete
+from kvnode.server.core.feature_levels import LEVEL_FLOOR
+from kvnode.server.core.raft.types import Membership, NodeId
+from kvnode.server.core.store.commands.kv import KvDelete
+from kvnode.server.replication.disk.files import SECTOR
+from kvnode.server.replication.disk.hard_state import _newest
+from kvnode.server.replication.disk.log_format import NOWHERE, LogEnd, SegmentHeader, scan
 from tests.suites.simulation import mishaps
 from tests.suites.simulation.bystander import BystanderFault
 from tests.suites.simulation.node import SimNode
@@ -706,7 +706,7 @@ def _is_log_tail(files: dict[str, bytes], path: str, at: int) -> bool:
     """Return whether zeros at this offset are indistinguishable from a torn last write (RC-71).
 
     This applies to the last frame and to frames that share its sectors, until the idle journal records
-    the synced position. See ``kvnode/disk/DESIGN.md``.
+    the synced position. See ``kvnode/server/replication/disk/DESIGN.md``.
     """
     if not path.endswith(".seg"):
         return False

@@ -6,8 +6,6 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from kvnode.agent.settings import fit_to_size
-from kvnode.disk.journal import Operation
 from kvnode.errors import (
     CorruptLog,
     DiskFailed,
@@ -18,12 +16,14 @@ from kvnode.errors import (
     MustStop,
     Removed,
 )
-from kvnode.ports import Recovered
-from kvnode.raft.messages import Message
-from kvnode.raft.types import NodeId
-from kvnode.replica.replica import Replica
-from kvnode.replica.settings import ReplicaSettings
-from kvnode.space.quarantine_cleanup import RECEIPT_NAME
+from kvnode.server.agent.settings import fit_to_size
+from kvnode.server.core.raft.messages import Message
+from kvnode.server.core.raft.types import NodeId
+from kvnode.server.replication.disk.journal import Operation
+from kvnode.server.replication.ports import Recovered
+from kvnode.server.replication.replica.replica import Replica
+from kvnode.server.replication.replica.settings import ReplicaSettings
+from kvnode.server.replication.space.quarantine_cleanup import RECEIPT_NAME
 from tests.suites.simulation.lifecycle_checker import LifecycleChecker
 from tests.support.builds import CURRENT, Build
 from tests.support.clock import NodeClock, derive

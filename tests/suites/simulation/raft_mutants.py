@@ -7,16 +7,12 @@ from contextlib import contextmanager
 from typing import Any
 from unittest import mock
 
-from kvnode.disk import raft_log
-from kvnode.disk.files import FileSystem
-from kvnode.disk.journal import JournalCore
-from kvnode.disk.log_format import LogEnd
 from kvnode.errors import DiskFailed
-from kvnode.raft import confchange, election, rawnode, read_index, replication
-from kvnode.raft import core as raft_core
-from kvnode.raft.core import Core
-from kvnode.raft.log import RaftLog
-from kvnode.raft.messages import (
+from kvnode.server.core.raft import confchange, election, rawnode, read_index, replication
+from kvnode.server.core.raft import core as raft_core
+from kvnode.server.core.raft.core import Core
+from kvnode.server.core.raft.log import RaftLog
+from kvnode.server.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     Heartbeat,
@@ -25,16 +21,20 @@ from kvnode.raft.messages import (
     PreVoteReply,
     Vote,
 )
-from kvnode.raft.progress import Progress
-from kvnode.raft.quorum import has_majority, majority_index
-from kvnode.raft.types import Entry, HardState, Index, LogId, Membership, NodeId, Role
-from kvnode.replica import watches
-from kvnode.replica.requests import pending
-from kvnode.replica.requests.forwarding import Forwarder
-from kvnode.replica.state.housekeeping import Housekeeper
-from kvnode.store.commands.kv import KvSet
-from kvnode.store.commands.table import HANDLERS
-from kvnode.store.encoding.records import META_KEY
+from kvnode.server.core.raft.progress import Progress
+from kvnode.server.core.raft.quorum import has_majority, majority_index
+from kvnode.server.core.raft.types import Entry, HardState, Index, LogId, Membership, NodeId, Role
+from kvnode.server.core.store.commands.kv import KvSet
+from kvnode.server.core.store.commands.table import HANDLERS
+from kvnode.server.core.store.encoding.records import META_KEY
+from kvnode.server.replication.disk import raft_log
+from kvnode.server.replication.disk.files import FileSystem
+from kvnode.server.replication.disk.journal import JournalCore
+from kvnode.server.replication.disk.log_format import LogEnd
+from kvnode.server.replication.replica import watches
+from kvnode.server.replication.replica.requests import pending
+from kvnode.server.replication.replica.requests.forwarding import Forwarder
+from kvnode.server.replication.replica.state.housekeeping import Housekeeper
 from tests.suites.simulation.mutant import plant, replaces
 from tests.suites.simulation.node import SimNode
 from tests.support.disk import _SimFile

@@ -7,8 +7,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from kvnode.errors import KvnodeError
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.kv import KvDeleteTree, KvSet
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.kv import KvDeleteTree, KvSet
 from tests.suites.simulation.node import CAPACITY, SimNode
 
 if TYPE_CHECKING:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.replica.state import incoming_snapshot
+from kvnode.server.replication.replica.state import incoming_snapshot
 from tests.suites.simulation.mutant import plant
 from tests.support.planted import rewriting
 

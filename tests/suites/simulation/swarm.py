@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from kvnode.feature_levels import LEVEL_FLOOR
+from kvnode.server.core.feature_levels import LEVEL_FLOOR
 from tests.suites.simulation.workloads.all_workloads import WORKLOADS
 from tests.suites.simulation.workloads.blocking_queries import BlockingQueries
 from tests.suites.simulation.workloads.change_feed import WEEK_S, ChangeFeed

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.raft.messages import AppendEntriesReply
-from kvnode.raft.types import ZERO, Entry, EntryKind, HardState, Index, NodeId, Term
+from kvnode.server.core.raft.messages import AppendEntriesReply
+from kvnode.server.core.raft.types import ZERO, Entry, EntryKind, HardState, Index, NodeId, Term
 from tests.support.planted import fails_with
 from tests.support.raft.checkers import Invariants, Violation
 

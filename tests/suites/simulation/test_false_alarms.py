@@ -7,14 +7,19 @@ from dataclasses import replace
 import pytest
 
 from kvnode.errors import PeerUnreachable
-from kvnode.feature_levels import LEVEL
-from kvnode.raft.types import Member, NodeId
-from kvnode.replica.clocks.session_timers import NODE_CHECK
-from kvnode.replica.codec import encode
-from kvnode.store.commands.cluster import RaiseLevel
-from kvnode.store.commands.kv import KvSet
-from kvnode.store.commands.sessions import KvLock, ReapLockDelays, SessionCreate, SessionDestroy
-from kvnode.store.encoding.records import RELEASE
+from kvnode.server.core.feature_levels import LEVEL
+from kvnode.server.core.raft.types import Member, NodeId
+from kvnode.server.core.store.commands.cluster import RaiseLevel
+from kvnode.server.core.store.commands.kv import KvSet
+from kvnode.server.core.store.commands.sessions import (
+    KvLock,
+    ReapLockDelays,
+    SessionCreate,
+    SessionDestroy,
+)
+from kvnode.server.core.store.encoding.records import RELEASE
+from kvnode.server.replication.replica.clocks.session_timers import NODE_CHECK
+from kvnode.server.replication.replica.codec import encode
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.cluster import Simulation
 from tests.suites.simulation.nemesis import Nemesis

@@ -12,9 +12,9 @@ import pytest
 from kvnode.client import KvnodeClient
 from kvnode.client.locks import Lease, Mutex
 from kvnode.client.network.requester import Requester
+from kvnode.common.scheduling.tasks import running
 from kvnode.errors import LockLost, NotNow
-from kvnode.replica.locks.queues import TURN_S
-from kvnode.scheduling.tasks import running
+from kvnode.server.replication.replica.locks.queues import TURN_S
 from tests.support.balanced import Balanced
 from tests.support.tiers import sized, soak
 

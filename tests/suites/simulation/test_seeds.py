@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from kvnode.feature_levels import LEVEL_FLOOR
-from kvnode.store.commands.table import DECLARATIONS
+from kvnode.server.core.feature_levels import LEVEL_FLOOR
+from kvnode.server.core.store.commands.table import DECLARATIONS
 from tests.suites.simulation.cluster import run_seed
 from tests.suites.simulation.nemesis import Nemesis
 from tests.suites.simulation.swarm import USURPERS, Swarm, draw, undisturbed

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from kvnode.acl.builtin import HIDDEN, MANAGEMENT_ID, READ_ONLY_ID
+from kvnode.server.core.acl.builtin import HIDDEN, MANAGEMENT_ID, READ_ONLY_ID
 from tests.support.released_volumes import Exchange
 
 _INDEX: Final = "X-Consul-Index"

@@ -21,7 +21,7 @@ import yaml
 from typer.main import get_command
 
 from kvnode.cli.app import app
-from kvnode.config.settings import SETTINGS
+from kvnode.server.config.settings import SETTINGS
 from scripts.route_docs import document
 
 PUBLIC_MODULES = (

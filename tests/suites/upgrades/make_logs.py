@@ -15,27 +15,31 @@ from pathlib import Path
 
 import msgpack
 
-from kvnode.replica.codec import encode, stamp_prefix
-from kvnode.store.commands.acl import AclPut, AclWrite, Permitted
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.catalog import Deregister, Register
-from kvnode.store.commands.client_limit import SetClientLimit
-from kvnode.store.commands.cluster import AutopilotSet, EventFire, RaiseLevel, RecordBackup
-from kvnode.store.commands.cluster_node import SetProbers
-from kvnode.store.commands.handover import HandOver, TakeBack
-from kvnode.store.commands.history import TrimHistory
-from kvnode.store.commands.kv import KvDeleteTree, KvSet
-from kvnode.store.commands.kv_batch import KeyWrite, KvBatch
-from kvnode.store.commands.kv_copy import KvCopy
-from kvnode.store.commands.kv_counter import KvAdd
-from kvnode.store.commands.probe_report import ReportProbe
-from kvnode.store.commands.purge import PurgeHistory
-from kvnode.store.commands.quota import SetQuota
-from kvnode.store.commands.retention import RetentionPlan
-from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
-from kvnode.store.commands.txn import Txn, TxnOp, Verb
-from kvnode.store.commands.use import RecordUse
-from kvnode.store.encoding.catalog import (
+from kvnode.server.core.store.commands.acl import AclPut, AclWrite, Permitted
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.catalog import Deregister, Register
+from kvnode.server.core.store.commands.client_limit import SetClientLimit
+from kvnode.server.core.store.commands.cluster import (
+    AutopilotSet,
+    EventFire,
+    RaiseLevel,
+    RecordBackup,
+)
+from kvnode.server.core.store.commands.cluster_node import SetProbers
+from kvnode.server.core.store.commands.handover import HandOver, TakeBack
+from kvnode.server.core.store.commands.history import TrimHistory
+from kvnode.server.core.store.commands.kv import KvDeleteTree, KvSet
+from kvnode.server.core.store.commands.kv_batch import KeyWrite, KvBatch
+from kvnode.server.core.store.commands.kv_copy import KvCopy
+from kvnode.server.core.store.commands.kv_counter import KvAdd
+from kvnode.server.core.store.commands.probe_report import ReportProbe
+from kvnode.server.core.store.commands.purge import PurgeHistory
+from kvnode.server.core.store.commands.quota import SetQuota
+from kvnode.server.core.store.commands.retention import RetentionPlan
+from kvnode.server.core.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
+from kvnode.server.core.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.server.core.store.commands.use import RecordUse
+from kvnode.server.core.store.encoding.catalog import (
     CLUSTER_NODE,
     MEMBER_SERVICE,
     AnyRecord,
@@ -44,7 +48,8 @@ from kvnode.store.encoding.catalog import (
     Node,
     Service,
 )
-from kvnode.store.encoding.records import RELEASE
+from kvnode.server.core.store.encoding.records import RELEASE
+from kvnode.server.replication.replica.codec import encode, stamp_prefix
 from tests.suites.upgrades.applied import FOLDER
 from tests.support import released
 from tests.support.store.random_entries import entries

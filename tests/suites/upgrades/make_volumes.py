@@ -35,7 +35,10 @@ from tests.support.released_volumes import (
 COMPACT = "--log-entries-max=20"
 _INTERRUPTED_RECOVERY = """
 import os, sys
-from kvnode.agent.failure import disaster_recovery
+try:
+    from kvnode.server.agent.failure import disaster_recovery
+except ModuleNotFoundError:  # the layout of 0.9.0
+    from kvnode.agent.failure import disaster_recovery
 from kvnode.cli.main import main
 disaster_recovery.Reset = lambda _: os._exit(9)  # the store is recovered, and the log is not
 main(["operator", "recover", "--yes", "--data-dir", sys.argv[1]])

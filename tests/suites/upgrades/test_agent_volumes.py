@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.disk.registration_file import FILE
+from kvnode.server.replication.disk.registration_file import FILE
 from tests.suites.upgrades.compare import differences
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.processes import Node, running

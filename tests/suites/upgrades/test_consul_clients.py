@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.acl.builtin import HIDDEN
-from kvnode.feature_levels import LEVEL
+from kvnode.server.core.acl.builtin import HIDDEN
+from kvnode.server.core.feature_levels import LEVEL
 from tests.support import released
 from tests.support.balanced import Client, WireFrom
 from tests.support.http.endpoint import MANAGEMENT

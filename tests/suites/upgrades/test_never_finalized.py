@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.feature_levels import LEVEL_FLOOR
+from kvnode.server.core.feature_levels import LEVEL_FLOOR
 from tests.support import released
 from tests.support.chaos.guarantees import digests_equal
 from tests.support.processes import Node, running

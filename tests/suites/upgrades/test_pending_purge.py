@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.disk.files import OsFileSystem
-from kvnode.disk.purge_record import RECORD_NAME, read_purge_record
+from kvnode.server.replication.disk.files import OsFileSystem
+from kvnode.server.replication.disk.purge_record import RECORD_NAME, read_purge_record
 from tests.support.processes import running
 from tests.support.released_volumes import Record, names, nodes_on, unpack
 

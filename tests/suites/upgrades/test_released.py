@@ -8,14 +8,14 @@ from contextlib import closing
 
 import pytest
 
-from kvnode.backup.archive import state_chunks
-from kvnode.catalog.prepared_queries import rows_to_write
-from kvnode.catalog.query_definitions import read_query
-from kvnode.store.commands.acl import AclWrite
-from kvnode.store.commands.catalog import Register
-from kvnode.store.commands.kv import KvSet
-from kvnode.store.encoding.catalog import MEMBER_CHECK, PASSING, Check, Node, Service
-from kvnode.store.store import Store
+from kvnode.server.api.backup.archive import state_chunks
+from kvnode.server.core.catalog.prepared_queries import rows_to_write
+from kvnode.server.core.catalog.query_definitions import read_query
+from kvnode.server.core.store.commands.acl import AclWrite
+from kvnode.server.core.store.commands.catalog import Register
+from kvnode.server.core.store.commands.kv import KvSet
+from kvnode.server.core.store.encoding.catalog import MEMBER_CHECK, PASSING, Check, Node, Service
+from kvnode.server.core.store.store import Store
 from tests.support.archives import ID
 from tests.support.released import PREVIOUS, ambient, tree
 from tests.support.store.memory import MemoryEngine

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.feature_levels import LEVEL_FLOOR
+from kvnode.server.core.feature_levels import LEVEL_FLOOR
 from tests.suites.upgrades.applied import FOLDER, outcomes
 
 _MARKS = {"large": pytest.mark.integration, "huge": pytest.mark.soak}

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.disk.identity import FORMAT_RECOVERING
-from kvnode.feature_levels import LEVEL, LEVEL_FLOOR
+from kvnode.server.core.feature_levels import LEVEL, LEVEL_FLOOR
+from kvnode.server.replication.disk.identity import FORMAT_RECOVERING
 from tests.suites.upgrades.compare import differences, with_cluster_address
 from tests.support import released
 from tests.support.chaos.guarantees import digests_equal

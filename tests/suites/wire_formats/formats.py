@@ -16,16 +16,16 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, cast, get_args, get_type_hints
 
-import kvnode.disk
-import kvnode.store
-from kvnode import feature_levels
-from kvnode.raft.types import EntryKind
-from kvnode.replica.methods import METHODS
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.permissions import Access
-from kvnode.store.commands.table import KINDS
-from kvnode.store.results import Refused, Result, TxnOutcome
-from kvnode.transport import codec, framing, handshake
+import kvnode.server.core.store
+import kvnode.server.replication.disk
+from kvnode.server.core import feature_levels
+from kvnode.server.core.raft.types import EntryKind
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.permissions import Access
+from kvnode.server.core.store.commands.table import KINDS
+from kvnode.server.core.store.results import Refused, Result, TxnOutcome
+from kvnode.server.replication.replica.methods import METHODS
+from kvnode.server.replication.transport import codec, framing, handshake
 
 FILE = Path(__file__).with_name("formats.txt")
 UNDECLARED = -1
@@ -105,7 +105,7 @@ def constants(module: ModuleType) -> Iterator[tuple[int, str]]:
         is_form = type(value) in (int, bytes) and any(form in name.split("_") for form in FORMS)
         own = is_form and re.search(rf"^{name}(: Final)? = ", source, re.MULTILINE)
         if own and not name.endswith(("_AT", "_MAX", "_BYTES")):
-            place = module.__name__.removeprefix("kvnode.")
+            place = module.__name__.split(".", 3)[3]  # from ``store`` or ``disk`` on
             yield UNDECLARED, f"form {place}.{name} {value!r}"
 
 
@@ -131,14 +131,14 @@ def found() -> list[str]:
         lines.update(values(kind, seen))
     for kind in (Result, TxnOutcome, Refused):
         lines.update(values(kind, seen))
-    store, disk = modules(kvnode.store), modules(kvnode.disk)
+    store, disk = modules(kvnode.server.core.store), modules(kvnode.server.replication.disk)
     for module in (*store, *disk):
         lines.update(constants(module))
         for value in vars(module).values():
             mine = isinstance(value, type) and value.__module__ == module.__name__
             if mine and issubclass(value, IntEnum) and value is not Access:  # it is never stored
                 lines.update(enumerated(value))
-    records = cast(ModuleType, importlib.import_module("kvnode.store.encoding.records"))
+    records = cast(ModuleType, importlib.import_module("kvnode.server.core.store.encoding.records"))
     for name, value in vars(records).items():
         if type(value) is bytes and value in records.TABLES:
             lines.add((UNDECLARED, f"table {name} {value.decode()}"))

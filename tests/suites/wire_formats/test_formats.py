@@ -8,9 +8,9 @@ from typing import NamedTuple
 
 import pytest
 
-from kvnode import feature_levels
-from kvnode.feature_levels import LEVEL, as_written, level_of, may_need_level, since
-from kvnode.features import RELEASES, Feature
+from kvnode.server.core import feature_levels
+from kvnode.server.core.feature_levels import LEVEL, as_written, level_of, may_need_level, since
+from kvnode.server.core.features import RELEASES, Feature
 from tests.suites.wire_formats.formats import FILE, found
 
 RELEASED_DIGESTS = {
@@ -27,7 +27,7 @@ RELEASED_DIGESTS = {
 
 
 def test_everything_new_has_a_level() -> None:
-    """If this fails after an addition, follow the steps in the docstring of ``kvnode.feature_levels``."""
+    """If this fails after an addition, follow the steps in the docstring of ``feature_levels``."""
     known = FILE.read_text().splitlines()
     now = found()
     for level, digest in RELEASED_DIGESTS.items():

@@ -22,7 +22,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
-from kvnode.tls import authority
+from kvnode.common.tls import authority
 
 REASONS = {
     401: "Unauthorized",

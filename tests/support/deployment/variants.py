@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from kvnode.config.loading import load
+from kvnode.server.config.loading import load
 from tests.support.deployment.charts import CRDS, SUITE, Object, environment, expanded, render, the
 
 SETS = sorted(path.stem for path in (SUITE / "values").glob("*.yaml"))

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from kvnode.http import HttpSettings, errors
-from kvnode.http.messages import Response
-from kvnode.http.operations import Operation
-from kvnode.http.paths import resolve
-from kvnode.http.routes.keys import kv
-from kvnode.net.api_error import ApiError
+from kvnode.common.net.api_error import ApiError
+from kvnode.server.api.http import HttpSettings, errors
+from kvnode.server.api.http.messages import Response
+from kvnode.server.api.http.operations import Operation
+from kvnode.server.api.http.paths import resolve
+from kvnode.server.api.http.routes.keys import kv
 
 
 def parse_kv(

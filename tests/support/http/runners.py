@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from kvnode.http.admission import AdmissionControl
-from kvnode.http.blocking import BlockingQueryManager
-from kvnode.http.listing.list_builder import ListBuilder
-from kvnode.http.runner import Runner
+from kvnode.server.api.http.admission import AdmissionControl
+from kvnode.server.api.http.blocking import BlockingQueryManager
+from kvnode.server.api.http.listing.list_builder import ListBuilder
+from kvnode.server.api.http.runner import Runner
 
 
 def runner_for(replica, settings, access=None, clock=None) -> Runner:

@@ -21,7 +21,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
-from kvnode.raft.messages import (
+from kvnode.server.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     Heartbeat,
@@ -32,8 +32,8 @@ from kvnode.raft.messages import (
     Vote,
     VoteReply,
 )
-from kvnode.raft.rawnode import RawNode
-from kvnode.raft.types import (
+from kvnode.server.core.raft.rawnode import RawNode
+from kvnode.server.core.raft.types import (
     Entry,
     EntryKind,
     HardState,

@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from kvnode.raft.core import RaftConfig
-from kvnode.raft.messages import InstallSnapshot, Message
-from kvnode.raft.rawnode import RawNode, ReadState, Ready
-from kvnode.raft.types import (
+from kvnode.server.core.raft.core import RaftConfig
+from kvnode.server.core.raft.messages import InstallSnapshot, Message
+from kvnode.server.core.raft.rawnode import RawNode, ReadState, Ready
+from kvnode.server.core.raft.types import (
     ZERO,
     Entry,
     EntryKind,

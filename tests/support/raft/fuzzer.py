@@ -12,8 +12,8 @@ import contextlib
 from itertools import accumulate, pairwise
 
 from kvnode.errors import MembershipRefused, NotLeader, Overloaded
-from kvnode.raft.log import entry_bytes
-from kvnode.raft.messages import (
+from kvnode.server.core.raft.log import entry_bytes
+from kvnode.server.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     InstallSnapshot,
@@ -21,8 +21,8 @@ from kvnode.raft.messages import (
     Vote,
     VoteReply,
 )
-from kvnode.raft.rawnode import Ready
-from kvnode.raft.types import (
+from kvnode.server.core.raft.rawnode import Ready
+from kvnode.server.core.raft.types import (
     ZERO,
     Index,
     LogId,
@@ -33,7 +33,7 @@ from kvnode.raft.types import (
     SnapshotMeta,
     Term,
 )
-from kvnode.wire_limits import APPEND_ENTRIES_MAX
+from kvnode.server.core.wire_limits import APPEND_ENTRIES_MAX
 from tests.support.clock import derive
 from tests.support.raft.checkers import Invariants, Violation
 from tests.support.raft.cluster import Disk, RaftNode, member

@@ -8,16 +8,22 @@ from typing import Any
 
 import pytest
 
-from kvnode.store.changes import CheckChange, IndexChange, KeyChange, SessionChange, TtlChange
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.history import HistoryChange, Position
-from kvnode.store.engine import Engine
-from kvnode.store.precompute import (
+from kvnode.server.core.store.changes import (
+    CheckChange,
+    IndexChange,
+    KeyChange,
+    SessionChange,
+    TtlChange,
+)
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.history import HistoryChange, Position
+from kvnode.server.core.store.engine import Engine
+from kvnode.server.core.store.precompute import (
     PrecomputedEntry,
     extents_of,
 )
-from kvnode.store.results import Result
-from kvnode.store.store import Store
+from kvnode.server.core.store.results import Result
+from kvnode.server.core.store.store import Store
 from tests.support.store.memory import MemoryEngine
 from tests.support.store.random_entries import stamps
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.store.encoding.catalog import (
+from kvnode.server.core.store.encoding.catalog import (
     CHECK_INDEX,
     CRITICAL,
     NODE_INDEX,
@@ -17,7 +17,7 @@ from kvnode.store.encoding.catalog import (
     node_key,
     service_key,
 )
-from kvnode.store.encoding.records import (
+from kvnode.server.core.store.encoding.records import (
     BOUND,
     BY_NAME,
     BY_SERVICE,

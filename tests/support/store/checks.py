@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 
 from kvnode.errors import CorruptLog
-from kvnode.store.commands.cluster import (
+from kvnode.server.core.store.commands.cluster import (
     AUTOPILOT_KEY,
     BACKUP_KEY,
     EVENTS_KEPT,
@@ -16,11 +16,16 @@ from kvnode.store.commands.cluster import (
     read_backup_time,
     read_level,
 )
-from kvnode.store.commands.cluster_node import read_front_nodes, read_probers
-from kvnode.store.commands.idempotency import decode_count, decode_stored_result
-from kvnode.store.commands.restore import DONE_KEY, HEAD_KEY, PIECES, read_restore_record
-from kvnode.store.commands.use import USE_KEY, read_use
-from kvnode.store.encoding.history import (
+from kvnode.server.core.store.commands.cluster_node import read_front_nodes, read_probers
+from kvnode.server.core.store.commands.idempotency import decode_count, decode_stored_result
+from kvnode.server.core.store.commands.restore import (
+    DONE_KEY,
+    HEAD_KEY,
+    PIECES,
+    read_restore_record,
+)
+from kvnode.server.core.store.commands.use import USE_KEY, read_use
+from kvnode.server.core.store.encoding.history import (
     change_bytes,
     change_key,
     decode_change,
@@ -31,7 +36,7 @@ from kvnode.store.encoding.history import (
     decode_stamp_row,
     is_inline,
 )
-from kvnode.store.encoding.records import (
+from kvnode.server.core.store.encoding.records import (
     ACL,
     ADMIN_LOG,
     BOUND,
@@ -80,7 +85,7 @@ from kvnode.store.encoding.records import (
     mark_of,
     ttl_of,
 )
-from kvnode.store.encoding.retention import (
+from kvnode.server.core.store.encoding.retention import (
     STATE_KEY,
     Retention,
     Worth,
@@ -88,9 +93,9 @@ from kvnode.store.encoding.retention import (
     decode_retained_key,
     decode_summary,
 )
-from kvnode.store.encoding.ttls import decode_ttl
-from kvnode.store.quotas import read_quotas
-from kvnode.store.store import Store, read_meta
+from kvnode.server.core.store.encoding.ttls import decode_ttl
+from kvnode.server.core.store.quotas import read_quotas
+from kvnode.server.core.store.store import Store, read_meta
 from tests.support.store.catalog_checks import CatalogAudit
 
 _REGISTRY = frozenset({NODES, SERVICES, CHECKS, INDEXES, BY_NAME, BY_SERVICE, BOUND})

@@ -11,11 +11,11 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 
 from sortedcontainers import SortedDict
 
-from kvnode.disk.rocks.scratch import ScratchFile
+from kvnode.common.scheduling.steps import Steps
 from kvnode.errors import InvariantBroken
-from kvnode.scheduling.steps import Steps
-from kvnode.store.engine import Erasure, Rows, StagedBatch, Write
-from kvnode.store.rebuild import has_deferred_keys, move_keys
+from kvnode.server.core.store.engine import Erasure, Rows, StagedBatch, Write
+from kvnode.server.core.store.rebuild import has_deferred_keys, move_keys
+from kvnode.server.replication.disk.rocks.scratch import ScratchFile
 
 
 class MemoryDisk:

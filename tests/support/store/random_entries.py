@@ -4,27 +4,27 @@ from __future__ import annotations
 
 import random
 
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
-from kvnode.store.commands.cluster import RaiseLevel
-from kvnode.store.commands.history import TrimHistory
-from kvnode.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
-from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
-from kvnode.store.commands.kv_copy import KvCopy
-from kvnode.store.commands.kv_expiry import KvExpire
-from kvnode.store.commands.quota import SetQuota
-from kvnode.store.commands.retention_plan import RetentionPlan
-from kvnode.store.commands.sessions import (
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.server.core.store.commands.cluster import RaiseLevel
+from kvnode.server.core.store.commands.history import TrimHistory
+from kvnode.server.core.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
+from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
+from kvnode.server.core.store.commands.kv_copy import KvCopy
+from kvnode.server.core.store.commands.kv_expiry import KvExpire
+from kvnode.server.core.store.commands.quota import SetQuota
+from kvnode.server.core.store.commands.retention_plan import RetentionPlan
+from kvnode.server.core.store.commands.sessions import (
     KvLock,
     KvPut,
     ReapLockDelays,
     SessionCreate,
     SessionDestroy,
 )
-from kvnode.store.commands.txn import Txn, TxnOp, Verb
-from kvnode.store.encoding.catalog import CRITICAL, PASSING, Check, Node, Service
-from kvnode.store.encoding.history import STAMP_TIME
-from kvnode.store.encoding.records import DELETE, RELEASE
+from kvnode.server.core.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.server.core.store.encoding.catalog import CRITICAL, PASSING, Check, Node, Service
+from kvnode.server.core.store.encoding.history import STAMP_TIME
+from kvnode.server.core.store.encoding.records import DELETE, RELEASE
 
 SESSIONS = [f"{number:08d}-0c4d-4a44-8e0e-5d6f3f1f0a77" for number in range(6)]
 PREFIXES = [b"", b"a/", b"a/b/", b"b/", b"c"]

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from contextlib import closing
 
-from kvnode.scheduling.steps import finish
-from kvnode.store.encoding.records import (
+from kvnode.common.scheduling.steps import finish
+from kvnode.server.core.store.encoding.records import (
     HELD,
     KV,
     TOMBSTONES,
@@ -16,8 +16,8 @@ from kvnode.store.encoding.records import (
     decode_tombstone,
     key_range,
 )
-from kvnode.store.paging import PageRequest
-from kvnode.store.store import Store
+from kvnode.server.core.store.paging import PageRequest
+from kvnode.server.core.store.store import Store
 
 
 def _rows(store: Store, table: bytes, prefix: bytes) -> list[tuple[bytes, bytes]]:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from kvnode.store.commands.acl import AclPut, encode_acl_row
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.restore import RestoreFinish, RestorePiece
-from kvnode.store.encoding.catalog import (
+from kvnode.server.core.store.commands.acl import AclPut, encode_acl_row
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.restore import RestoreFinish, RestorePiece
+from kvnode.server.core.store.encoding.catalog import (
     Check,
     Node,
     Record,
@@ -18,7 +18,7 @@ from kvnode.store.encoding.catalog import (
     node_key,
     service_key,
 )
-from kvnode.store.encoding.records import (
+from kvnode.server.core.store.encoding.records import (
     DELAYS,
     KV,
     RELEASE,
@@ -28,10 +28,10 @@ from kvnode.store.encoding.records import (
     encode_key,
     encode_session,
 )
-from kvnode.store.engine import Engine
-from kvnode.store.rebuild import Rebuild
-from kvnode.store.snapshot import Row, encode_rows
-from kvnode.store.store import Store
+from kvnode.server.core.store.engine import Engine
+from kvnode.server.core.store.rebuild import Rebuild
+from kvnode.server.core.store.snapshot import Row, encode_rows
+from kvnode.server.core.store.store import Store
 
 RESTORE = "11111111-2222-4333-8444-555555555555"
 OTHER = "21111111-2222-4333-8444-555555555555"

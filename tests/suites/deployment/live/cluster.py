@@ -20,7 +20,7 @@ import pytest
 import yaml
 
 from kvnode import __version__
-from kvnode.feature_levels import LEVEL_FLOOR
+from kvnode.server.core.feature_levels import LEVEL_FLOOR
 from tests.suites.deployment import containers
 from tests.support import released
 from tests.support.deployment.charts import ROOT

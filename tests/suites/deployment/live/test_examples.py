@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kvnode.tls import authority
+from kvnode.common.tls import authority
 from tests.suites.deployment import containers
 from tests.suites.deployment.live.cluster import (
     PATIENCE_S,

@@ -13,7 +13,7 @@ import pytest
 import yaml
 
 from kvnode import __version__
-from kvnode.tls import authority
+from kvnode.common.tls import authority
 from tests.suites.deployment.live.cluster import (
     CONTROL,
     PREVIOUS_CHART,

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.tls import authority
+from kvnode.common.tls import authority
 from tests.suites.deployment.live.cluster import (
     PATIENCE_S,
     SET,

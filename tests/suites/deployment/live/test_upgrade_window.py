@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kvnode import __version__
-from kvnode.feature_levels import LEVEL_FLOOR
+from kvnode.server.core.feature_levels import LEVEL_FLOOR
 from tests.suites.deployment.live.cluster import (
     BELOW_FLOOR_TAG,
     PREVIOUS_CHART,

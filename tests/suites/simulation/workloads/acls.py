@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from kvnode.acl.models import Token, hashed, to_document
-from kvnode.store.commands.acl import (
+from kvnode.server.core.acl.models import Token, hashed, to_document
+from kvnode.server.core.store.commands.acl import (
     ACL_INDEX,
     AclPut,
     AclWrite,
@@ -17,10 +17,10 @@ from kvnode.store.commands.acl import (
     read_acl_index,
     read_acl_row,
 )
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.kv import KvSet
-from kvnode.store.results import Refused, Value
-from kvnode.store.store import Store
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.kv import KvSet
+from kvnode.server.core.store.results import Refused, Value
+from kvnode.server.core.store.store import Store
 from tests.suites.simulation.bench import Client
 from tests.suites.simulation.workloads.base import Workload
 from tests.support.raft.checkers import Violation

@@ -20,10 +20,10 @@ from __future__ import annotations
 import random
 from typing import Any, ClassVar
 
-from kvnode.raft.types import Membership
-from kvnode.store.commands.base import Command
-from kvnode.store.results import Value
-from kvnode.store.store import Store
+from kvnode.server.core.raft.types import Membership
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.results import Value
+from kvnode.server.core.store.store import Store
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.node import SimNode
 from tests.support.clock import derive

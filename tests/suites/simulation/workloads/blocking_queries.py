@@ -17,18 +17,18 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from kvnode.errors import KvnodeError
-from kvnode.http.admission import AdmissionControl
-from kvnode.http.blocking import BlockingQueryManager
-from kvnode.http.context import HttpSettings
-from kvnode.http.listing.list_builder import ListBuilder
-from kvnode.http.messages import Response, header_pairs
-from kvnode.http.runner import Runner
-from kvnode.ports import Done
-from kvnode.replica.replica import Replica
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
-from kvnode.store.results import Result, Value
-from kvnode.store.store import Store
+from kvnode.server.api.http.admission import AdmissionControl
+from kvnode.server.api.http.blocking import BlockingQueryManager
+from kvnode.server.api.http.context import HttpSettings
+from kvnode.server.api.http.listing.list_builder import ListBuilder
+from kvnode.server.api.http.messages import Response, header_pairs
+from kvnode.server.api.http.runner import Runner
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
+from kvnode.server.core.store.results import Result, Value
+from kvnode.server.core.store.store import Store
+from kvnode.server.replication.ports import Done
+from kvnode.server.replication.replica.replica import Replica
 from tests.suites.simulation.bench import Bench, Client, GaveUp
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload

@@ -14,13 +14,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from kvnode.feature_levels import level_of
-from kvnode.replica.clocks.leader_clock import STEP_MAX_S
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
-from kvnode.store.commands.sessions import SessionCreate, SessionDestroy
-from kvnode.store.commands.txn import Txn, TxnOp, Verb
-from kvnode.store.encoding.catalog import (
+from kvnode.server.core.feature_levels import level_of
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.server.core.store.commands.sessions import SessionCreate, SessionDestroy
+from kvnode.server.core.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.server.core.store.encoding.catalog import (
     CHECK_INDEX,
     CRITICAL,
     MEMBER_CHECK,
@@ -34,9 +33,10 @@ from kvnode.store.encoding.catalog import (
     CheckDefinition,
     Service,
 )
-from kvnode.store.encoding.records import RELEASE
-from kvnode.store.results import TxnOutcome, Value
-from kvnode.store.store import Store
+from kvnode.server.core.store.encoding.records import RELEASE
+from kvnode.server.core.store.results import TxnOutcome, Value
+from kvnode.server.core.store.store import Store
+from kvnode.server.replication.replica.clocks.leader_clock import STEP_MAX_S
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload

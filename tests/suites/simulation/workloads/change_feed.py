@@ -18,17 +18,17 @@ from functools import partial
 from typing import NamedTuple
 
 from kvnode.errors import Compacted, KvnodeError, ValuePurged
-from kvnode.feature_levels import level_of
-from kvnode.features import Feature
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.history import Changes, HistoryChange, Position, TrimHistory
-from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.commands.purge import ExpireValues, PurgeHistory
-from kvnode.store.commands.txn import Txn, TxnOp, Verb
-from kvnode.store.encoding.records import KV, KVPair, decode_key, key_range
-from kvnode.store.results import Value
-from kvnode.store.store import Store
-from kvnode.store.stored_changes import stored_changes, value_in
+from kvnode.server.core.feature_levels import level_of
+from kvnode.server.core.features import Feature
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.history import Changes, HistoryChange, Position, TrimHistory
+from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.server.core.store.commands.purge import ExpireValues, PurgeHistory
+from kvnode.server.core.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.server.core.store.encoding.records import KV, KVPair, decode_key, key_range
+from kvnode.server.core.store.results import Value
+from kvnode.server.core.store.store import Store
+from kvnode.server.core.store.stored_changes import stored_changes, value_in
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload

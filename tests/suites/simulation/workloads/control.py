@@ -10,11 +10,11 @@ from __future__ import annotations
 
 from bisect import bisect_left
 
-from kvnode.features import Feature
-from kvnode.store.admin_log import AdminChange
-from kvnode.store.commands.admin_changes import RecordChange
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.cluster import (
+from kvnode.server.core.features import Feature
+from kvnode.server.core.store.admin_log import AdminChange
+from kvnode.server.core.store.commands.admin_changes import RecordChange
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.cluster import (
     EVENTS_KEPT,
     AutopilotConfiguration,
     AutopilotSet,
@@ -23,9 +23,9 @@ from kvnode.store.commands.cluster import (
     UserEvent,
     read_backup_time,
 )
-from kvnode.store.commands.use import RecordUse
-from kvnode.store.results import Value
-from kvnode.store.store import Store
+from kvnode.server.core.store.commands.use import RecordUse
+from kvnode.server.core.store.results import Value
+from kvnode.server.core.store.store import Store
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload

@@ -9,14 +9,14 @@
 
 from __future__ import annotations
 
-from kvnode.features import Feature
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.catalog import Deregister, Register
-from kvnode.store.commands.cluster_node import SetProbers, read_probers
-from kvnode.store.commands.handover import HandOver, TakeBack
-from kvnode.store.commands.probe_report import ReportProbe
-from kvnode.store.commands.sessions import SessionCreate
-from kvnode.store.encoding.catalog import (
+from kvnode.server.core.features import Feature
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.catalog import Deregister, Register
+from kvnode.server.core.store.commands.cluster_node import SetProbers, read_probers
+from kvnode.server.core.store.commands.handover import HandOver, TakeBack
+from kvnode.server.core.store.commands.probe_report import ReportProbe
+from kvnode.server.core.store.commands.sessions import SessionCreate
+from kvnode.server.core.store.encoding.catalog import (
     CLUSTER_NODE,
     MEMBER_CHECK,
     PASSING,
@@ -25,8 +25,8 @@ from kvnode.store.encoding.catalog import (
     Service,
     checks_of,
 )
-from kvnode.store.encoding.records import RELEASE
-from kvnode.store.results import Value
+from kvnode.server.core.store.encoding.records import RELEASE
+from kvnode.server.core.store.results import Value
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.workloads.base import Workload
 from tests.support.raft.checkers import Violation

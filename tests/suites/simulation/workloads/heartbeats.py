@@ -13,15 +13,12 @@ from functools import partial
 from typing import NamedTuple
 
 from kvnode.errors import KvnodeError
-from kvnode.features import Feature
-from kvnode.ports import Done
-from kvnode.replica.clocks.leader_clock import STEP_MAX_S
-from kvnode.replica.replica import Replica
-from kvnode.store.commands.acl import Permitted, read_acl_index
-from kvnode.store.commands.base import DECLARATIONS, Command, unwrap
-from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
-from kvnode.store.commands.check_names import names_of
-from kvnode.store.encoding.catalog import (
+from kvnode.server.core.features import Feature
+from kvnode.server.core.store.commands.acl import Permitted, read_acl_index
+from kvnode.server.core.store.commands.base import DECLARATIONS, Command, unwrap
+from kvnode.server.core.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.server.core.store.commands.check_names import names_of
+from kvnode.server.core.store.encoding.catalog import (
     CHECK_INDEX,
     CLUSTER_NODE,
     CRITICAL,
@@ -32,7 +29,10 @@ from kvnode.store.encoding.catalog import (
     CheckDefinition,
     Service,
 )
-from kvnode.store.results import Result, Value
+from kvnode.server.core.store.results import Result, Value
+from kvnode.server.replication.ports import Done
+from kvnode.server.replication.replica.clocks.leader_clock import STEP_MAX_S
+from kvnode.server.replication.replica.replica import Replica
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload

@@ -7,10 +7,10 @@ the final state must include every acknowledged write.
 from __future__ import annotations
 
 from kvnode.errors import KvnodeError
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.results import Result
-from kvnode.store.store import Store
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.server.core.store.results import Result
+from kvnode.server.core.store.store import Store
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.node import SimNode, is_retryable
 from tests.suites.simulation.workloads.base import Workload

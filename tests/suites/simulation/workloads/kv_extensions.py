@@ -15,21 +15,21 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from kvnode.errors import KvnodeError
-from kvnode.features import Feature
-from kvnode.replica.clocks.key_timers import Timed
-from kvnode.replica.clocks.leader_clock import STEP_MAX_S
-from kvnode.replica.facade import Consistency
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
-from kvnode.store.commands.kv import KvDelete, KvSet
-from kvnode.store.commands.kv_batch import KeyWrite, KvBatch
-from kvnode.store.commands.kv_copy import KvCopy
-from kvnode.store.commands.kv_counter import KvAdd
-from kvnode.store.commands.kv_expiry import KvCountdowns, KvExpire
-from kvnode.store.commands.sessions import KvPut
-from kvnode.store.commands.txn import Txn, TxnOp, Verb
-from kvnode.store.results import Result, Value
-from kvnode.store.store import Store
+from kvnode.server.core.features import Feature
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
+from kvnode.server.core.store.commands.kv import KvDelete, KvSet
+from kvnode.server.core.store.commands.kv_batch import KeyWrite, KvBatch
+from kvnode.server.core.store.commands.kv_copy import KvCopy
+from kvnode.server.core.store.commands.kv_counter import KvAdd
+from kvnode.server.core.store.commands.kv_expiry import KvCountdowns, KvExpire
+from kvnode.server.core.store.commands.sessions import KvPut
+from kvnode.server.core.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.server.core.store.results import Result, Value
+from kvnode.server.core.store.store import Store
+from kvnode.server.replication.replica.clocks.key_timers import Timed
+from kvnode.server.replication.replica.clocks.leader_clock import STEP_MAX_S
+from kvnode.server.replication.replica.facade import Consistency
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload

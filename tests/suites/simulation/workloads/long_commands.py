@@ -18,13 +18,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.kv import KvDeleteTree, KvSet
-from kvnode.store.commands.kv_copy import KvCopy
-from kvnode.store.commands.restore import RestoreFinish, RestorePiece
-from kvnode.store.commands.sessions import SessionDestroy
-from kvnode.store.commands.txn import Txn, TxnOp, Verb
-from kvnode.store.results import Value
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.kv import KvDeleteTree, KvSet
+from kvnode.server.core.store.commands.kv_copy import KvCopy
+from kvnode.server.core.store.commands.restore import RestoreFinish, RestorePiece
+from kvnode.server.core.store.commands.sessions import SessionDestroy
+from kvnode.server.core.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.server.core.store.results import Value
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload

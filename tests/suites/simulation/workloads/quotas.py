@@ -8,16 +8,16 @@
 
 from __future__ import annotations
 
-from kvnode.features import Feature
-from kvnode.store.client_limits import read_client_limits
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.client_limit import SetClientLimit
-from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.commands.kv_copy import KvCopy
-from kvnode.store.commands.quota import SetQuota
-from kvnode.store.encoding.records import KV, decode_key, key_range
-from kvnode.store.quotas import read_quotas
-from kvnode.store.results import RefusalReason, Refused, Value
+from kvnode.server.core.features import Feature
+from kvnode.server.core.store.client_limits import read_client_limits
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.client_limit import SetClientLimit
+from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.server.core.store.commands.kv_copy import KvCopy
+from kvnode.server.core.store.commands.quota import SetQuota
+from kvnode.server.core.store.encoding.records import KV, decode_key, key_range
+from kvnode.server.core.store.quotas import read_quotas
+from kvnode.server.core.store.results import RefusalReason, Refused, Value
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.workloads.base import Workload
 from tests.support.raft.checkers import Violation

@@ -17,16 +17,21 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from kvnode.errors import KvnodeError
-from kvnode.feature_levels import level_of
-from kvnode.store.commands.acl import read_acl_index, read_acl_rows
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.kv import KvSet
-from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece, header_row
-from kvnode.store.commands.restore_catalog import AclMode
-from kvnode.store.encoding.catalog import Check, Node, Service
-from kvnode.store.engine import Row
-from kvnode.store.results import Result, Value
-from kvnode.store.store import Store
+from kvnode.server.core.feature_levels import level_of
+from kvnode.server.core.store.commands.acl import read_acl_index, read_acl_rows
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.kv import KvSet
+from kvnode.server.core.store.commands.restore import (
+    RestoreDrop,
+    RestoreFinish,
+    RestorePiece,
+    header_row,
+)
+from kvnode.server.core.store.commands.restore_catalog import AclMode
+from kvnode.server.core.store.encoding.catalog import Check, Node, Service
+from kvnode.server.core.store.engine import Row
+from kvnode.server.core.store.results import Result, Value
+from kvnode.server.core.store.store import Store
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload

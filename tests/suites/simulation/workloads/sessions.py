@@ -19,22 +19,22 @@ from functools import partial
 from typing import Any
 
 from kvnode.errors import KvnodeError
-from kvnode.ports import Done
-from kvnode.raft.types import Membership, NodeId
-from kvnode.replica.clocks.leader_clock import STEP_MAX_S
-from kvnode.replica.clocks.session_timers import FACTOR, NODE_CHECK
-from kvnode.replica.replica import Replica
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.sessions import (
+from kvnode.server.core.raft.types import Membership, NodeId
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.sessions import (
     KvLock,
     KvUnlock,
     ReapLockDelays,
     SessionCreate,
     SessionDestroy,
 )
-from kvnode.store.encoding.records import DELETE, RELEASE, Session
-from kvnode.store.results import Result, Value
-from kvnode.store.store import Store
+from kvnode.server.core.store.encoding.records import DELETE, RELEASE, Session
+from kvnode.server.core.store.results import Result, Value
+from kvnode.server.core.store.store import Store
+from kvnode.server.replication.ports import Done
+from kvnode.server.replication.replica.clocks.leader_clock import STEP_MAX_S
+from kvnode.server.replication.replica.clocks.session_timers import FACTOR, NODE_CHECK
+from kvnode.server.replication.replica.replica import Replica
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload

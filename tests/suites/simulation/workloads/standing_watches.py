@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from kvnode.store.store import Store
+from kvnode.server.core.store.store import Store
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload

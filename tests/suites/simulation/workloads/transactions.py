@@ -8,13 +8,13 @@ transactions must always see the correct total.
 from __future__ import annotations
 
 from kvnode.errors import KvnodeError
-from kvnode.replica.facade import Consistency
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.kv import KvSet
-from kvnode.store.commands.txn import Txn, TxnOp, Verb
-from kvnode.store.encoding.records import KVPair
-from kvnode.store.results import Result, TxnOutcome, Value
-from kvnode.store.store import Store
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.kv import KvSet
+from kvnode.server.core.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.server.core.store.encoding.records import KVPair
+from kvnode.server.core.store.results import Result, TxnOutcome, Value
+from kvnode.server.core.store.store import Store
+from kvnode.server.replication.replica.facade import Consistency
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload

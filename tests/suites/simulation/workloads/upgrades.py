@@ -1,4 +1,4 @@
-"""Upgrade workload: the feature level follows the oldest member (``kvnode.feature_levels``).
+"""Upgrade workload: the feature level follows the oldest member (``kvnode.server.core.feature_levels``).
 
 It runs only in mixed-version seeds, where nodes are upgraded and downgraded at any time. Clients
 request a higher level at random nodes. The level may rise above the floor only if no member has
@@ -11,15 +11,15 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from kvnode.errors import KvnodeError, LevelTooLow
-from kvnode.feature_levels import LEVEL, LEVEL_FLOOR, level_of
-from kvnode.ports import Done
-from kvnode.raft.types import Entry, EntryKind, NodeId
-from kvnode.replica.codec import decode
-from kvnode.replica.replica import Replica
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.cluster import RaiseLevel
-from kvnode.store.results import Value
-from kvnode.store.store import Store
+from kvnode.server.core.feature_levels import LEVEL, LEVEL_FLOOR, level_of
+from kvnode.server.core.raft.types import Entry, EntryKind, NodeId
+from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.cluster import RaiseLevel
+from kvnode.server.core.store.results import Value
+from kvnode.server.core.store.store import Store
+from kvnode.server.replication.ports import Done
+from kvnode.server.replication.replica.codec import decode
+from kvnode.server.replication.replica.replica import Replica
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.workloads.base import Workload
 from tests.support.raft.checkers import Violation

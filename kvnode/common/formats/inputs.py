@@ -1,0 +1,49 @@
+"""Reads and combines the inputs of an import, for the command line and the Python client."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import repeat
+from pathlib import Path
+
+from kvnode.common.formats.consul import Export
+from kvnode.common.formats.conversion import FileFormat, read
+from kvnode.common.formats.folders import read_folder
+from kvnode.common.formats.items import Item
+from kvnode.common.formats.options import ReadOptions
+from kvnode.common.gocompat.scopes import DEFAULT_SCOPE, MergedScopes, require_mergeable
+from kvnode.common.limits import INPUT_FILE, LimitError
+
+
+def read_path(path: Path, form: FileFormat | None, options: ReadOptions) -> Sequence[Item]:
+    """Return the items of a file or a directory. Raise ``ValueError`` with its name, or ``OSError``."""
+    if path.is_dir():
+        return read_folder(path)
+    named = replace(options, warn=lambda message: options.warn(f"{path}: {message}"))
+    try:
+        with path.open("rb") as file:
+            return read(INPUT_FILE.read(file), str(path), form, named)
+    except (ValueError, LimitError) as error:
+        raise ValueError(f"{path}: {error}") from None
+
+
+def check_scopes(inputs: Sequence[Sequence[Item]], prefix: str = "") -> str:
+    """Return a warning if exports merge namespaces or partitions, or else an empty string.
+
+    Raises:
+        ValueError: Their keys under ``prefix`` conflict.
+    """
+    exports = [items for items in inputs if isinstance(items, Export)]
+    merged = MergedScopes()
+    if any(export.scoped for export in exports):
+        scoped = [
+            (item.key, scope, item)
+            for export in exports
+            for scope, item in export.scoped or zip(repeat(DEFAULT_SCOPE), export)
+            if item.key.startswith(prefix)
+        ]
+        require_mergeable(scoped)
+        for _, scope, _ in scoped:
+            merged.add(scope)
+    return merged.warning()

@@ -1,0 +1,21 @@
+"""Lets a recreated container, whose host name has changed, keep the name in its data directory."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from kvnode.errors import MustStop
+from kvnode.server.config import Config
+from kvnode.server.replication.disk.files import OsFileSystem
+from kvnode.server.replication.disk.identity import read_identity
+from kvnode.server.replication.ports import IdentityRecord
+
+
+def stored_record(config: Config) -> IdentityRecord | None:
+    """Return the identity whose name the node takes instead of the host name, if any."""
+    if config.node_name or not config.reuse_node_name:
+        return None
+    with suppress(MustStop, OSError):  # opening the directory reports the cause
+        if identity := read_identity(OsFileSystem(), config.data_dir):
+            return identity.record
+    return None

@@ -1,0 +1,230 @@
+"""Limits how far the checks of a service or node can grow over many requests.
+
+Each check stores a copy of its service's name and tags, so a small request can write a large amount of data,
+and a read of one service instance decodes all of its checks. Neither cost is visible in the request alone.
+The leader therefore compares each catalog write with the stored checks, and with the writes that it has
+proposed but not applied yet, before it proposes the write.
+
+Data from older versions may exceed the limits already. A write is rejected only if it increases a quantity
+that is above its limit afterwards, so such data can still be updated, reduced and deleted.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from kvnode.common import limits
+from kvnode.common.gocompat.go_text import quote
+from kvnode.errors import BadRequest
+from kvnode.server.core.catalog.validation import encoded_size
+from kvnode.server.core.store.catalog_reads import CatalogReader
+from kvnode.server.core.store.commands.base import DECLARATIONS, Command, unwrap
+from kvnode.server.core.store.commands.catalog import Register
+from kvnode.server.core.store.encoding.catalog import MAINTENANCE, Service, fold
+from kvnode.server.core.store.encoding.records import BY_SERVICE, CHECKS
+from kvnode.server.core.store.encoding.results import pack
+from kvnode.server.core.store.store import Store
+
+
+class _Owner(NamedTuple):
+    """A service, or a node if the service ID is empty."""
+
+    node: str
+    service_id: str
+
+    @property
+    def key(self) -> bytes:
+        return fold(self.node, self.service_id)
+
+    def __str__(self) -> str:
+        node = f"node {quote(self.node[:100])}"
+        return f"service {quote(self.service_id[:100])} on {node}" if self.service_id else node
+
+
+class _Usage(NamedTuple):
+    """The checks of one owner, and the fields of the service that each of them copies."""
+
+    checks: dict[bytes, int]
+    """The stored size in bytes, by folded check ID."""
+    tags: int = 0
+    copied_bytes: int = 0
+
+    def merged(self, other: _Usage) -> _Usage:
+        """Add a write that may still fail, so the service counts with the larger of its two sizes."""
+        return _Usage(
+            self.checks | other.checks,
+            max(self.tags, other.tags),
+            max(self.copied_bytes, other.copied_bytes),
+        )
+
+    def quantities(self, owner: _Owner) -> tuple[tuple[limits.Limit, int], ...]:
+        """Return each limit with the quantity that it applies to."""
+        count = len(self.checks)
+        return (
+            (limits.SERVICE_CHECKS if owner.service_id else limits.NODE_CHECKS, count),
+            (limits.COPIED_TAGS, count * self.tags),
+            (limits.COPIED_TAGS_SIZE, count * self.copied_bytes),
+            (limits.CHECKS_SIZE, sum(self.checks.values())),
+        )
+
+
+class GrowthGuard:
+    """Admits or rejects catalog writes on the leader."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._in_flight: deque[tuple[int, bytes]] = deque()
+        """The log index and owner key of each admitted change that is not applied yet, in order."""
+        self._changes: dict[bytes, deque[_Usage]] = {}
+        """The same changes by owner key."""
+        self._cache: dict[bytes, _Usage] = {}
+        """Stored and in-flight usage by owner key. It is valid until the next entry is applied."""
+        self._cached_at = -1
+
+    def admit(self, command: Command, index: int) -> BadRequest | None:
+        """Return the error for a command that exceeds a limit, or None if it may be proposed.
+
+        An admitted command counts as in flight until the store has applied ``index``.
+        """
+        registrations = list(_registrations(command))
+        if not registrations:
+            return None
+        self._drop_applied()
+        write = _Write(self._store, self._cache, self._changes)
+        try:
+            if len(registrations) > 1 or not write.add_if_neutral(registrations[0]):
+                for registration in registrations:
+                    write.add(registration)
+        except limits.LimitError as error:
+            return BadRequest(f"Invalid registration: {error}")
+        self._cache.update(write.usage)
+        for key, change in write.changes:
+            self._in_flight.append((index, key))
+            self._changes.setdefault(key, deque()).append(change)
+        return None
+
+    def _drop_applied(self) -> None:
+        applied = self._store.applied_index
+        if applied != self._cached_at:
+            self._cache, self._cached_at = {}, applied
+        while self._in_flight and self._in_flight[0][0] <= applied:
+            _, key = self._in_flight.popleft()
+            self._changes[key].popleft()
+            if not self._changes[key]:
+                del self._changes[key]
+
+
+def _registrations(command: Command) -> Iterator[Register]:
+    """Yield the registrations in a command. Deletions earn no credit, because they may fail."""
+    registrations = DECLARATIONS[type(inner := unwrap(command))].registrations
+    for each in registrations(inner) if registrations else ():
+        # An operator must be able to enable maintenance mode however many checks there are.
+        if not any(check.is_local and check.type == MAINTENANCE for check in each.checks):
+            yield each
+
+
+class _Write:
+    """Accumulates the effect of one command, which may hold several registrations."""
+
+    def __init__(
+        self, store: Store, cache: dict[bytes, _Usage], in_flight: dict[bytes, deque[_Usage]]
+    ) -> None:
+        self._engine = store.engine
+        self._catalog = CatalogReader(store.engine)
+        self._cache = cache
+        self._in_flight = in_flight
+        self._written_bytes = 0
+        self._stored_checks = 0
+        self.usage: dict[bytes, _Usage] = {}
+        """The usage after this command, by owner key."""
+        self.changes: list[tuple[bytes, _Usage]] = []
+
+    def add_if_neutral(self, registration: Register) -> bool:
+        """Add a registration without reading the stored checks, if it changes nothing that they copy."""
+        service = registration.service
+        if service is None or registration.checks:
+            return False
+        stored = self._catalog.service(registration.node, service.service_id)
+        if stored is None or stored.name != service.name or stored.tags != service.tags:
+            return False
+        self.changes.append((fold(registration.node, service.service_id), _of_service(service)))
+        return True
+
+    def add(self, registration: Register) -> None:
+        """Add one registration, or raise ``LimitError``."""
+        service = registration.service
+        sizes: dict[bytes, tuple[_Owner, dict[bytes, int]]] = {}
+        service_key = None
+        if service is not None:
+            owner = _Owner(registration.node, service.service_id)
+            service_key = owner.key
+            sizes[service_key] = owner, {}
+        for check in registration.checks:
+            owner = _Owner(check.node, check.service_id)
+            sizes.setdefault(owner.key, (owner, {}))[1][fold(check.check_id)] = encoded_size(check)
+        for key, (owner, checks) in sizes.items():
+            is_written = key == service_key
+            self._add_checks(
+                owner,
+                checks,
+                service if is_written else None,
+                replace=is_written and registration.replace_checks,
+            )
+
+    def _add_checks(
+        self, owner: _Owner, sizes: dict[bytes, int], service: Service | None, *, replace: bool
+    ) -> None:
+        before = self._usage(owner)
+        if service is not None and not sizes and not before.checks:
+            # Without checks no limit applies, but later checks copy the fields of this service.
+            self._record(owner, before, _of_service(service))
+            return
+        # A registration writes its service before its checks, so they copy the new tags.
+        copied = before if service is None else _of_service(service)
+        change = copied._replace(
+            checks={check_id: size + copied.copied_bytes for check_id, size in sizes.items()}
+        )
+        after = change if replace else change._replace(checks=before.checks | change.checks)
+        for (limit, new), (_, old) in zip(
+            after.quantities(owner), before.quantities(owner), strict=True
+        ):
+            if new > old:
+                try:
+                    limit.check(new)
+                except limits.LimitError as error:
+                    raise limits.LimitError(f"{owner}: {error}") from error
+        self._written_bytes += sum(change.checks.values())
+        limits.WRITTEN_CHECKS_SIZE.check(self._written_bytes)
+        self._record(owner, before, change)
+
+    def _record(self, owner: _Owner, before: _Usage, change: _Usage) -> None:
+        key = owner.key
+        self.usage[key] = before.merged(change)
+        self.changes.append((key, change))
+
+    def _usage(self, owner: _Owner) -> _Usage:
+        key = owner.key
+        usage = self.usage.get(key) or self._cache.get(key)
+        if usage is None:
+            usage = self._stored(owner)
+            for change in self._in_flight.get(key, ()):
+                usage = usage.merged(change)
+            self._cache[key] = usage
+        return usage
+
+    def _stored(self, owner: _Owner) -> _Usage:
+        """Read the usage from the store, without decoding the checks."""
+        ids = self._catalog.rest(BY_SERVICE, owner.key + b"\0")
+        if self._stored_checks:  # a single owner must stay writable, however many checks it has
+            limits.AFFECTED_CHECKS.check(self._stored_checks + len(ids))
+        self._stored_checks += len(ids)
+        prefix = CHECKS + fold(owner.node) + b"\0"
+        checks = {check_id: len(self._engine.get(prefix + check_id) or b"") for check_id in ids}
+        service = self._catalog.service(*owner) if owner.service_id else None
+        return _Usage(checks) if service is None else _of_service(service)._replace(checks=checks)
+
+
+def _of_service(service: Service) -> _Usage:
+    return _Usage({}, len(service.tags), len(pack((service.name, service.tags))))

@@ -1,9 +1,0 @@
-"""Reads the keys and values that an import produces."""
-
-from __future__ import annotations
-
-from kvnode.formats import Item
-
-
-def values(items: list[Item]) -> dict[str, bytes]:
-    return {item.key: item.value for item in items}

@@ -1,0 +1,363 @@
+"""``kvnode status`` fails if a start could not open a node's directory, and deleted files are restored."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import signal
+import sys
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+from kvnode.errors import DirectoryInUse, DiskFailed
+from kvnode.server.config import Config
+from kvnode.server.core.feature_levels import LEVEL
+from kvnode.server.core.raft.types import Entry, EntryKind, HardState
+from kvnode.server.replication.disk.data_dir import DataDir
+from kvnode.server.replication.disk.files import OsFileSystem
+from kvnode.server.replication.disk.identity import read_identity
+from kvnode.server.replication.disk.journal import Compact, Restore, Roll, Save, open_journal
+from kvnode.server.replication.disk.lock import DirectoryLock
+from kvnode.server.replication.disk.restart_check import RestartCheck
+from kvnode.server.replication.disk.rocks import RocksEngine
+from tests.support.chaos.machines import NamespaceMachine, lacks_machines
+from tests.support.engine_files import copy_open
+from tests.support.processes import Writers, check_no_write_lost, running_cluster
+
+
+@pytest.fixture
+def opened(tmp_path):
+    """A data directory in use, and its check."""
+    path = tmp_path / "data"
+    with closing(DataDir.open(str(path), "n")) as directory:
+        journal, _ = directory.open_journal()
+        (path / "state/1").mkdir(parents=True)
+        (path / "state/CURRENT").write_text("1")
+        with (
+            closing(journal),
+            closing(RocksEngine(path / "state/1", Config(), create=True)) as engine,
+        ):
+            engine.write([(b"a", b"1")])
+            engine.compact(b"a", b"b")
+            segments = [path / segment for segment in journal.extents()]
+            yield path, RestartCheck(str(path), lambda: [*segments, *engine.live_files()])
+
+
+@pytest.mark.parametrize(
+    "pattern",
+    ["identity.json", "raft/base", "raft/hard_state", "raft/*.seg", "state/CURRENT",
+     "state/1/CURRENT", "state/1/MANIFEST-*", "state/1/*.sst"],
+)  # fmt: skip
+def test_missing_file_is_named_until_it_returns(opened, pattern):
+    path, check = opened
+    file = max(path.glob(pattern))
+    file.rename(path / "aside")
+    assert check.obstacle() == f"{file} is missing"
+    (path / "aside").rename(file)
+    assert check.obstacle() == ""
+
+
+@pytest.mark.parametrize("pattern", ["RESERVE", "state/1/LOG", "state/1/OPTIONS-*"])
+def test_file_that_a_start_does_not_need_may_be_missing(opened, pattern):
+    path, check = opened
+    max(path.glob(pattern)).unlink()
+    assert check.obstacle() == ""
+
+
+_ON_A_VOLUME = """
+import os, subprocess, sys
+from kvnode.server.replication.disk.restart_check import RestartCheck
+
+os.chdir(sys.argv[1])
+subprocess.run("mkdir d && mount -t tmpfs -o nr_inodes=20 none d && cd d && mkdir raft state && "
+    "touch LOCK identity.json raft/base raft/hard_state state/CURRENT && chown -R 1234 .",
+    shell=True, check=True)
+check = RestartCheck("d", list)
+subprocess.run(sys.argv[2], shell=True, capture_output=True)
+os.setuid(1234)
+print(check.obstacle())
+"""
+
+
+@pytest.mark.integration
+@pytest.mark.skipif(bool(lacks_machines()), reason=lacks_machines() or "-")
+@pytest.mark.parametrize(
+    ("fault", "obstacle"),
+    [
+        ("true", ""),
+        ("chown -R root d/raft", "its user may not use d/raft"),
+        ("mount -o remount,ro d", "the volume of d is read-only"),
+        ("touch $(seq -f d/%g 20)", "the volume of d has no free inodes"),
+        ("mount -t tmpfs none d", "d is no longer the directory that it has opened"),
+    ],
+)
+def test_fault_of_the_volume_is_named(tmp_path, fault, obstacle):
+    os.chmod(tmp_path, 0o755)
+    with closing(NamespaceMachine(1, tmp_path)) as machine:
+        found = machine.run(sys.executable, "-c", _ON_A_VOLUME, str(tmp_path), fault)
+    assert found.strip() == obstacle
+
+
+SMALL = ["--log-entries-max=64", "--write-buffer-bytes=262144", "--dns-port=-1"]
+
+
+def could_start(node) -> bool:
+    """Whether the files that every node needs exist. It says nothing about their content."""
+    patterns = [
+        "LOCK",
+        "identity.json",
+        "raft/base",
+        "raft/hard_state",
+        "raft/*.seg",
+        "state/CURRENT",
+    ]
+    return all(any(node.data.glob(each)) for each in [*patterns, "state/1/CURRENT"])
+
+
+def is_flushed(node) -> bool:
+    """Whether the node writes no table. Deleting that one would stop RocksDB, which another test covers."""
+    files = Path(f"/proc/{node.process.pid}/fd").iterdir()
+    with suppress(FileNotFoundError):
+        writes = any(
+            each.resolve().suffix == ".sst" and each.lstat().st_mode & 0o200 for each in files
+        )
+        return not writes and len(list(node.data.glob("state/1/*.log"))) == 1
+    return False
+
+
+def pause_if_flushed(node) -> bool:
+    """Pause the node, so that it begins no table between ``is_flushed`` and the deletion."""
+    node.signal(signal.SIGSTOP)
+    if not (is_paused := is_flushed(node)):
+        node.signal(signal.SIGCONT)
+    return is_paused
+
+
+def has_final_identity(node) -> bool:
+    """Whether a new node has stopped rewriting its identity. Disturbing such a write stops the node."""
+    record = read_identity(OsFileSystem(), str(node.data)).record
+    return record.level == LEVEL and record.first_catch_up_index > 0
+
+
+async def status(node) -> tuple[int, str]:
+    command = [sys.executable, "-m", "kvnode", "status", f"--http-addr={node.url}"]
+    process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
+    text, _ = await process.communicate()
+    return process.returncode, text.decode()
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    "pattern",
+    ["LOCK", "RESERVE", "identity.json", "snapshots", "raft/*.seg", "raft/base", "raft/hard_state",
+     "raft/spare.tmp", "raft", "state/CURRENT", "state/1/CURRENT", "state/1/MANIFEST-*",
+     "state/1/OPTIONS-*", "state/1/IDENTITY", "state/1/LOCK", "state/1/*.json", "state/1/*.log",
+     "state/1/*.sst", "**/*"],
+)  # fmt: skip
+async def test_files_that_are_deleted_on_all_servers_are_restored(tmp_path, pattern):
+    async with running_cluster(tmp_path, flags=SMALL) as cluster:
+        await cluster.ready()
+        async with Writers(cluster, 4, "before", value_bytes=1500) as before:
+            await cluster.until(
+                lambda: all(any(node.data.glob("state/1/*.sst")) for node in cluster.nodes),
+                "every store has a table",
+            )
+        for node in cluster.nodes:
+            await cluster.get(node, "applied")
+            await cluster.until(partial(pause_if_flushed, node), "RocksDB has finished its tables")
+            paths = list(node.data.glob(pattern))
+            assert paths
+            for path in paths:
+                if not path.is_dir():
+                    path.unlink(missing_ok=True)
+                elif pattern == path.name:
+                    shutil.rmtree(path.rename(tmp_path / "deleted"))  # not while it is refilled
+            node.signal(signal.SIGCONT)
+        # Large values start flushes, but also a compaction that would replace the deleted tables.
+        value_bytes = 0 if pattern.endswith((".sst", "/*")) else 1500
+        async with Writers(cluster, 4, "after", value_bytes=value_bytes) as after:
+            await cluster.compacted()
+            await cluster.until(lambda: all(map(could_start, cluster.nodes)), "the files are back")
+            await cluster.compacted()
+        for node in cluster.nodes:
+            assert node.is_running, node.tail()
+            if pattern in ("identity.json", "state/1/OPTIONS-*"):  # a start needs only the first
+                assert bool(node.events("data_directory_disturbed")) == (pattern == "identity.json")
+            node.kill()
+        for node in cluster.nodes:
+            node.start()
+        for node in cluster.nodes:
+            await cluster.until(partial(cluster.is_ready, node), f"{node.name} starts again")
+            check_no_write_lost(before, await cluster.dump(node, "before/"))
+            check_no_write_lost(after, await cluster.dump(node, "after/"))
+
+
+@pytest.mark.integration
+async def test_directory_that_was_moved_away_is_reported_and_not_restored(tmp_path):
+    async with running_cluster(tmp_path, 1, flags=SMALL) as cluster:
+        await cluster.ready()
+        (node,) = cluster.nodes
+        await cluster.write(node, "k", "v")
+        await cluster.until(partial(has_final_identity, node), "the identity is complete")
+        node.data.rename(tmp_path / "aside")
+        node.data.mkdir()
+
+        async def is_reported():
+            code, text = await status(node)
+            return code == 1 and "a restart would fail" in text
+
+        async def is_healthy():
+            return (await status(node))[0] == 0
+
+        await cluster.until(is_reported, "the status names the directory")
+        assert not (node.data / "raft").exists()
+        node.data.rmdir()
+        (tmp_path / "aside").rename(node.data)
+        await cluster.until(is_healthy, "the status is healthy again")
+
+
+@pytest.mark.integration
+async def test_idle_node_restores_its_emptied_directory(tmp_path):
+    async with running_cluster(tmp_path, 1, flags=SMALL) as cluster:
+        await cluster.ready()
+        (node,) = cluster.nodes
+        await cluster.write(node, "k", "v")
+        await cluster.until(partial(has_final_identity, node), "the identity is complete")
+        node.signal(signal.SIGSTOP)
+        for path in node.data.iterdir():
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+        node.signal(signal.SIGCONT)
+        await cluster.until(partial(could_start, node), "the files are back")
+        await cluster.write(node, "later", "v")
+        node.kill()
+        node.start()
+        await cluster.until(partial(cluster.is_ready, node), "the node starts again")
+        assert await cluster.dump(node) == {"k": b"v", "later": b"v"}
+
+
+def test_engine_that_loses_a_table_while_writing_it_restores_the_others_before_it_stops(tmp_path):
+    config, rows, corruption = Config(write_buffer_bytes=1 << 18), {}, []
+    path = tmp_path / "state"
+
+    def write(engine):
+        key, value = b"%d" % len(rows), os.urandom(1000)
+        engine.write([(key, value)])
+        rows[key] = value
+
+    def write_and_delete_tables(engine):
+        while True:
+            for table in path.glob("*.sst"):
+                table.unlink(missing_ok=True)
+            write(engine)
+
+    with closing(RocksEngine(path, config, create=True, on_corrupt=corruption.append)) as engine:
+        write(engine)
+        engine.compact(b"0", b"1")
+        with pytest.raises(DiskFailed, match="have been restored"):
+            write_and_delete_tables(engine)
+        copy_open(path, tmp_path / "killed")
+    assert not corruption
+    with closing(RocksEngine(tmp_path / "killed", config, create=False)) as engine:
+        assert dict(engine.scan(b"", None)).items() >= rows.items()
+
+
+def test_journal_restores_its_sealed_segments_and_continues_in_the_copies(tmp_path):
+    path = tmp_path / "raft"
+    entries = [Entry(index=n, term=1, kind=EntryKind.COMMAND, data=b"x") for n in range(1, 5)]
+    journal, _ = open_journal(OsFileSystem(), str(path), fresh=True)
+    with closing(journal):
+        journal.run([Save(HardState(1, None), entries[:1]), Roll(), Save(None, entries[1:2])])
+        journal.maintain()
+        for file in path.iterdir():
+            file.unlink()
+        journal.restore_if_modified()
+        journal.run([Save(HardState(2, "n"), entries[2:3]), Roll(), Save(None, entries[3:])])
+    journal, recovered = open_journal(OsFileSystem(), str(path), fresh=False)
+    journal.close()
+    assert (recovered.hard_state, recovered.entries) == (HardState(2, "n"), entries)
+
+
+def test_restored_lock_keeps_a_second_process_out(tmp_path):
+    lock = DirectoryLock.take(str(tmp_path))
+    (tmp_path / "LOCK").unlink()
+    lock.restore()
+    with pytest.raises(DirectoryInUse):
+        DirectoryLock.take(str(tmp_path))
+    (tmp_path / "LOCK").unlink()
+    newer = DirectoryLock.take(str(tmp_path))
+    lock.restore()
+    newer.recheck()
+    with pytest.raises(DirectoryInUse):
+        lock.recheck()
+    lock.release()
+    newer.release()
+
+
+def test_deleted_blob_files_are_restored(tmp_path):
+    config, rows = (
+        Config(write_buffer_bytes=1 << 18),
+        {b"%d" % n: os.urandom(20_000) for n in range(40)},
+    )
+    with closing(RocksEngine(tmp_path / "state", config, create=True)) as engine:
+        engine.review_bursts(is_allowed=True)
+        for row in rows.items():
+            engine.write([row])
+        engine.flush()
+        blobs = list(engine.path.glob("*.blob"))
+        assert blobs
+        for blob in blobs:
+            blob.unlink()
+        engine.flush()
+        copy_open(engine.path, tmp_path / "killed")
+    with closing(RocksEngine(tmp_path / "killed", config, create=False)) as engine:
+        assert dict(engine.scan(b"", None)) == rows
+
+
+def test_file_is_not_restored_into_the_last_free_space(tmp_path):
+    with closing(RocksEngine(tmp_path / "state", Config(), create=True)) as engine:
+        engine.write([(b"a", b"1")])
+        engine.compact(b"a", b"b")
+        (table,) = engine.path.glob("*.sst")
+        table.unlink()
+        with mock.patch.object(OsFileSystem, "free_bytes", return_value=1 << 20):
+            engine.restore_files()
+        assert not table.exists()
+        engine.restore_files()
+        assert table.exists()
+
+
+@pytest.mark.parametrize("pattern", ["*.seg", "hard_state", "base"])
+def test_file_that_is_moved_back_over_its_restored_copy_loses_no_write(tmp_path, pattern):
+    path = tmp_path / "raft"
+    entries = [Entry(index=n, term=1, kind=EntryKind.COMMAND, data=b"x") for n in range(1, 5)]
+    journal, empty = open_journal(OsFileSystem(), str(path), fresh=True)
+    with closing(journal):
+        journal.run([Save(HardState(1, None), entries[:1]), Roll(), Save(None, entries[1:2])])
+        file = max(path.glob(pattern))
+        file.rename(tmp_path / "aside")
+        base = empty.base._replace(last=entries[0].id)
+        journal.run([Restore(), Save(HardState(2, "n"), entries[2:3]), Compact(base)])
+        (tmp_path / "aside").rename(file)
+        journal.run([Restore(), Save(HardState(3, "n"), entries[3:])])
+        inodes = {each: each.stat().st_ino for each in path.iterdir()}
+        journal.run([Restore()])
+        assert inodes == {each: each.stat().st_ino for each in path.iterdir()}
+    journal, recovered = open_journal(OsFileSystem(), str(path), fresh=False)
+    journal.close()
+    assert (recovered.hard_state, recovered.entries) == (HardState(3, "n"), entries[1:])
+
+
+def test_journal_restores_nothing_into_a_new_directory_at_its_path(tmp_path):
+    path = tmp_path / "data"
+    with closing(DataDir.open(str(path), "old")) as old, closing(old.open_journal()[0]) as journal:
+        journal.run([Roll()])
+        path.rename(tmp_path / "aside")
+        with closing(DataDir.open(str(path), "new")) as new, closing(new.open_journal()[0]):
+            files = sorted(path.glob("raft/*"))
+            journal.restore_if_modified()
+            assert sorted(path.glob("raft/*")) == files

@@ -1,0 +1,79 @@
+"""A restore keeps the deadlines of keys, as far as no single clock decides them."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from kvnode.server.core.features import Feature
+from kvnode.server.replication.replica.wall_clock import INTERVAL_S
+from tests.support.replicas import ME, OTHER
+
+TTL_S, USED_S, SHELVED_S = 1000, 20, 40
+
+
+def countdown(site):
+    [(_, ttl)] = site.node.replica.store.ttls()
+    return ttl.countdown
+
+
+def advance(site, seconds):
+    site.node.replica.cluster.run(seconds)
+
+
+def use_virtual_time(site, epoch):
+    cluster = site.node.replica.cluster
+    offset = epoch - cluster.world.now
+    for machine in cluster.machines:
+        machine.replica.wall_clock.local = lambda: offset + cluster.world.now
+    cluster.run(11)
+
+
+async def saved_by(site):
+    use_virtual_time(site, time.time())
+    await site.send("PUT", f"/v1/kv/a?ttl={TTL_S}s")
+    advance(site, USED_S)
+    return await site.save()
+
+
+def left_s(site):
+    site.node.replica.wall_clock.read_now()
+    advance(site, 0.1)
+    return site.node.replica.wall_clock.known().left_ns(countdown(site)) / 1e9
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "counted_s"),
+    [(3, 3, USED_S + SHELVED_S), (3, 1, USED_S), (1, 3, USED_S), (1, 1, USED_S)],
+)
+async def test_age_of_an_archive_counts_only_between_clusters(new_site, source, target, counted_s):
+    site = await new_site(nodes=source)
+    archive = await saved_by(site)
+    other = await new_site(nodes=target, member_id=OTHER if target == 1 else ME)
+    use_virtual_time(other, site.node.replica.wall_clock.time() + SHELVED_S - 11)
+    await other.restore(archive)
+    lag_s = INTERVAL_S if (source, target) == (3, 1) else 0
+    assert 0 <= left_s(other) - (TTL_S - counted_s) + 0.2 <= 2.5 + lag_s
+
+
+async def test_lone_node_counts_the_age_of_its_own_archive(site):
+    archive = await saved_by(site)
+    advance(site, SHELVED_S)
+    await site.restore(archive)
+    assert 0 <= left_s(site) - (TTL_S - USED_S - SHELVED_S) + 0.2 <= 2.5
+
+
+async def test_ttl_starts_again_below_the_feature_level(site, new_site):
+    archive = await saved_by(site)
+    other = await new_site(level=Feature.KEY_DEADLINES.level - 1)
+    await other.restore(archive)
+    assert countdown(other) is None
+
+
+async def test_key_of_an_older_archive_counts_from_the_restore(site, new_site):
+    archive = await saved_by(await new_site(level=Feature.KEY_DEADLINES.level - 1))
+    use_virtual_time(site, time.time())
+    await site.restore(archive)
+    advance(site, USED_S)
+    assert 0 <= left_s(site) - (TTL_S - USED_S) + 0.2 <= 2.5

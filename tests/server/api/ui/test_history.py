@@ -1,0 +1,73 @@
+"""Browser tests of a key's history: comparing revisions and erasing them."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.server.api.ui.sites import Site
+
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
+
+
+async def test_revisions_are_compared_side_by_side(site: Site) -> None:
+    tab, same = site.tab, "same\n" * 30
+    await site.put("x", "first")
+    await site.put("x", f"size: <b>1</b>\nold\n{same}end")
+    await site.put("x", f"size: <b>2</b>\n{same}end\nnew".replace("\n", "\r\n"), "flags=7")
+    await site.open("x")
+    for selector in ("#past summary", "#revisions button"):
+        await tab.tab_to(selector)
+        await tab.enter()
+    await tab.wait_for_text(
+        "The flags changed from 0 to 7. The line endings changed from LF to CRLF."
+    )
+    assert await tab.texts("#diff .removed") == ["1", "size: <b>1</b>", "2", "old"]
+    assert await tab.texts("#diff .added") == ["1", "size: <b>2</b>", "33", "new"]
+    assert await tab.texts("#diff :is(del, ins, .fold)") == ["1", "2", "15 unchanged lines"]
+    await tab.tab_to("#diff-from")
+    await tab.press("ArrowDown", 40)
+    await tab.until("document.querySelector('#diff .removed + td').textContent === 'first'")
+    await tab.run("location.hash = '#nodes'")
+    await tab.until("!document.querySelector('dialog[open]')")
+
+
+async def test_earlier_values_can_be_erased(site: Site) -> None:
+    tab = site.tab
+    for key, value in (("x", "hunter2"), ("x", "safe"), ("deleted", "hunter3")):
+        await site.put(key, value)
+    await site.nodes.session.delete(f"{site.url}/v1/kv/{site.prefix}deleted")
+    await site.open("x")
+    await tab.click("#past summary")
+    await tab.wait_for_text("hunter2")
+    tab.accepts_dialogs = True
+    await tab.click("#purge")
+    await tab.wait_for_text("(erased)")
+    assert await tab.texts("#revisions code") == ["safe", "(erased)"]
+    await tab.click("#revisions button")
+    await tab.wait_for_text("One of these values was erased")
+    await tab.press("Escape", 27)
+
+    await site.open("deleted")
+    await tab.wait_for_text("hunter3")
+    await tab.click("#purge")
+    await tab.until("document.getElementById('form').hidden")
+    await tab.run(f"location.hash = '#/{site.prefix}deleted'")
+    await tab.wait_for_text("was deleted, and its values were erased")
+
+
+async def test_erasing_follows_a_move_and_names_a_copy(site: Site) -> None:
+    tab, kv = site.tab, f"{site.url}/v1/kv/{site.prefix}"
+    await site.put("old", "swordfish")
+    for query in (f"new?move={site.prefix}old", f"spare?copy={site.prefix}new"):
+        assert (await site.nodes.session.put(kv + query)).status == 200
+    await site.put("new", "safe")
+    await site.open("new")
+    await tab.click("#past summary")
+    await tab.wait_for_text("swordfish")
+    tab.accepts_dialogs = True
+    while not tab.dialogs.empty():
+        tab.dialogs.get_nowait()
+    await tab.click("#purge")
+    assert "moved from or to" in await tab.dialogs.get()
+    assert f"still the current value of {site.prefix}spare." in await tab.dialogs.get()
+    await tab.wait_for_text(f"Erased the earlier values of {site.prefix}new, {site.prefix}old.")

@@ -1,0 +1,12 @@
+"""Evaluates policies against one resource."""
+
+from __future__ import annotations
+
+from kvnode.server.core.acl.authorizer import Authorizer
+from kvnode.server.core.acl.rules import Access, parse_rules
+
+READ, LIST, WRITE = Access.READ, Access.LIST, Access.WRITE
+
+
+def allows(text, *permission, default_allow=False):
+    return Authorizer(parse_rules(text), default_allow=default_allow).allows(*permission)

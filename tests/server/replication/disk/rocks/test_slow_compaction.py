@@ -1,0 +1,77 @@
+"""Batches wait for a sweep while level 0 can still be compacted, however late RocksDB's own threads are."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from contextlib import closing
+from types import SimpleNamespace
+
+import pytest
+
+from kvnode.server.config import Config
+from kvnode.server.replication.disk.rocks import engine as engine_module
+from kvnode.server.replication.disk.rocks.generations import RocksEngineFactory
+from kvnode.server.replication.disk.rocks.reclaim import live_files
+
+pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
+BUFFER = 256 << 10
+KEYS = 48
+
+
+@pytest.fixture
+def engine(tmp_path):
+    factory = RocksEngineFactory(tmp_path, Config(write_buffer_bytes=BUFFER))
+    with closing(factory.open_current()) as engine:
+        engine._db.set_options({"disable_auto_compactions": "true"})
+        yield engine
+
+
+def rewrite(engine, key):
+    engine.write([(b"%02d" % key, os.urandom(BUFFER))])
+    engine._db.flush()
+
+
+def limit_volume(monkeypatch, free):
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free()))
+
+
+@pytest.mark.parametrize(("spare_buffers", "must_wait"), [(22, True), (40, True), (120, False)])
+def test_level_0_never_outgrows_the_free_space(engine, monkeypatch, spare_buffers, must_wait):
+    def free():
+        return (KEYS + spare_buffers) * BUFFER - sum(file.size for file in live_files(engine._db))
+
+    for key in range(KEYS):
+        rewrite(engine, key)
+    engine._db.compact_range(None, None)
+    limit_volume(monkeypatch, free)
+    has_waited = False
+    for key in range(KEYS):
+        rewrite(engine, key)
+        assert sum(file.size for file in live_files(engine._db) if not file.level) < free()
+        while not engine.is_settled:
+            has_waited = True
+            engine.settle()
+    assert has_waited == must_wait
+
+
+@pytest.mark.parametrize("ending", ["is_compacting", "background_failures"])
+def test_sweep_waits_for_a_running_compaction_until_it_ends_or_fails(engine, monkeypatch, ending):
+    limit_volume(monkeypatch, lambda: BUFFER)
+    monkeypatch.setattr(engine_module, "is_compacting", lambda _: True)
+    rewrite(engine, 0)
+    engine.settle()
+    assert not engine.is_settled
+    monkeypatch.setattr(engine_module, ending, lambda _: int(ending == "background_failures"))
+    engine.settle()
+    assert engine.is_settled
+
+
+def test_batches_wait_only_until_level_0_fits_again(engine, monkeypatch):
+    limit_volume(monkeypatch, lambda: 12 * BUFFER)
+    for key in range(8):
+        rewrite(engine, key)
+    assert not engine.is_settled
+    limit_volume(monkeypatch, lambda: 20 * BUFFER)
+    engine.settle()
+    assert engine.is_settled

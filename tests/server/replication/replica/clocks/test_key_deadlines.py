@@ -1,0 +1,224 @@
+"""A key expires at its deadline across elections and restarts, and never early because of one clock."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvnode.server.core.features import Feature
+from kvnode.server.core.store.commands.cluster import RaiseLevel
+from kvnode.server.core.store.commands.kv_copy import KvCopy
+from kvnode.server.core.store.commands.sessions import KvPut
+from kvnode.server.replication.replica.clocks.key_timers import GRACE_S, KeyTimers
+from kvnode.server.replication.replica.known_time import KnownTime
+from kvnode.server.replication.replica.wall_clock import WallClock
+from tests.support.cluster import SimulatedCluster
+from tests.support.machine import Completion
+from tests.support.planted import fails_with
+
+LATE_S = 3.0
+"""The margin for the error of a stamp, and the time for reading the other clocks."""
+LEVEL = Feature.KEY_DEADLINES.level
+
+
+def started(count=3, level=LEVEL, errors=()):
+    cluster = SimulatedCluster(count, finalize_after_s=0)
+    for machine, error_s in zip(cluster.machines, errors, strict=False):
+        machine.clock_error_s = error_s
+    cluster.found(level).led_by(0)
+    return cluster
+
+
+def put(cluster, ttl_s, key=b"a"):
+    """Write a key, and return its true deadline."""
+    deadline = cluster.world.now + ttl_s
+    cluster.submit(cluster.leader(), KvPut(key, b"v", ttl_ns=int(ttl_s * 1e9)))
+    return deadline
+
+
+def expiry(cluster, key=b"a"):
+    def is_stored():
+        return any(machine.replica.store.get(key) for machine in cluster.up())
+
+    cluster.until(is_stored)
+    cluster.until(lambda: not is_stored(), 200)
+    return cluster.world.now
+
+
+def stop_all(cluster, seconds):
+    """Turn all hosts off for a while, and return the time at which they have a leader again."""
+    for machine in cluster.machines:
+        machine.kill()
+    cluster.run(seconds)
+    for machine in cluster.machines:
+        machine.start()
+    cluster.until(lambda: (leader := cluster.leader()) and leader.replica.raft.has_term_commit)
+    cluster.run(0.2)
+    return cluster.world.now
+
+
+@pytest.mark.parametrize("age_s", [0, 2], ids=["before the clocks are compared", "later"])
+@pytest.mark.parametrize("error_s", [0, -7200, -4, 4, 7200])
+@pytest.mark.parametrize("wrong", [0, 1])
+def test_elections_do_not_move_the_deadline(wrong, error_s, age_s):
+    cluster = started(errors=[0] * wrong + [error_s])
+    cluster.run(age_s)
+    deadline = put(cluster, 20)
+    for number in (1, 0, 1):
+        cluster.run(4)
+        cluster.transfer_leadership_to(number)
+    assert deadline <= expiry(cluster) <= deadline + LATE_S + max(0, error_s) * (error_s < 5)
+
+
+@fails_with(KeyTimers.run, "basis.grace_until - self._clock.now", "GRACE_S")
+def test_crash_of_the_leader_gives_no_grace():
+    cluster = started()
+    cluster.run(2)
+    deadline = put(cluster, 15)
+    cluster.run(14)
+    cluster.machines[0].kill()
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
+@fails_with(WallClock.confirms, " and time >= self._latest() - ERROR_MAX_S", "")
+def test_slow_clock_of_two_does_not_shorten_the_ttl_when_the_third_returns():
+    cluster = started(errors=[-7200])
+    cluster.machines[2].kill()
+    cluster.run(12)
+    deadline = put(cluster, 20)
+    cluster.run(2)
+    cluster.machines[2].start()
+    cluster.run(2)
+    cluster.transfer_leadership_to(1)
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
+@fails_with(KnownTime.can_read, "countdown.is_confirmed or not self.is_confirmed", "True")
+def test_unconfirmed_time_of_a_crashed_leader_is_not_believed():
+    cluster = started(errors=[-7200])
+    cluster.machines[0].replica.wall_clock._readings = []
+    deadline = put(cluster, 20)
+    cluster.machines[0].kill()
+    assert deadline <= expiry(cluster) <= deadline + 2 * LATE_S
+
+
+def test_countdown_from_the_future_is_replaced():
+    cluster = started(errors=[7200])
+    cluster.machines[2].kill()
+    cluster.run(12)
+    put(cluster, 30)
+    cluster.machines[2].start()
+    cluster.run(2)
+    cluster.transfer_leadership_to(1)
+    deadline = cluster.world.now + 30
+    cluster.run(15)
+    cluster.transfer_leadership_to(2)
+    assert expiry(cluster) <= deadline + LATE_S
+
+
+def test_clients_get_a_short_time_to_renew_after_an_outage():
+    cluster = started()
+    cluster.run(2)
+    deadline = put(cluster, 150, b"long")
+    for key, ttl_s in ((b"short", 10), (b"overdue", 60), (b"renewed", 60)):
+        put(cluster, ttl_s, key)
+    returned = stop_all(cluster, 100)
+    assert expiry(cluster, b"short") == pytest.approx(returned + 10, abs=0.5)
+    renewed = put(cluster, 60, b"renewed")
+    assert expiry(cluster, b"overdue") == pytest.approx(returned + GRACE_S, abs=0.5)
+    assert deadline <= expiry(cluster, b"long") <= deadline + LATE_S
+    assert expiry(cluster, b"renewed") == pytest.approx(renewed, abs=0.5)
+
+
+@pytest.mark.parametrize(("led_s", "grace_s"), [(0, GRACE_S), (10, GRACE_S - 10)])
+def test_pause_of_all_nodes_is_an_outage_for_the_next_leader_too(led_s, grace_s):
+    cluster = started()
+    cluster.run(2)
+    put(cluster, 60)
+    for machine in cluster.machines:
+        machine.clock.pause()
+    cluster.run(100)
+    for machine in cluster.machines:
+        machine.clock.resume()
+    cluster.run(led_s)
+    cluster.machines[0].kill()
+    killed = cluster.world.now
+    assert expiry(cluster) == pytest.approx(killed + grace_s, abs=LATE_S)
+
+
+def test_earlier_pause_of_the_next_leader_gives_no_grace():
+    cluster = started()
+    deadline = put(cluster, 50)
+    cluster.machines[1].clock.pause()
+    cluster.run(10)
+    cluster.machines[1].clock.resume()
+    cluster.run(38)
+    cluster.transfer_leadership_to(1)
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
+def test_full_volume_is_an_outage():
+    cluster = started(1)
+    put(cluster, 50)
+    cluster.fill(*cluster.machines, completely=True)
+    cluster.run(60)
+    cluster.free_space(*cluster.machines)
+    freed = cluster.world.now
+    assert expiry(cluster) == pytest.approx(freed + GRACE_S, abs=1)
+
+
+def test_existing_key_gets_its_deadline_at_finalization():
+    cluster = started(level=LEVEL - 1)
+    put(cluster, 20)
+    cluster.run(10)
+    assert [ttl.countdown for _, ttl in cluster.leader().replica.store.ttls()] == [None]
+    leader = cluster.transfer_leadership_to(1)
+    deadline = cluster.world.now + 20
+    leader.replica.write_internal(RaiseLevel(LEVEL), Completion())
+    cluster.run(10)
+    cluster.transfer_leadership_to(2)
+    assert deadline - 0.2 <= expiry(cluster) <= deadline + LATE_S
+
+
+def test_copy_gets_a_deadline_of_its_own():
+    cluster = started()
+    put(cluster, 20)
+    cluster.run(5)
+    deadline = cluster.world.now + 20
+    cluster.submit(cluster.leader(), KvCopy(b"a", b"b", False, False, False, None, 9, 999, 99))
+    cluster.run(10)
+    cluster.transfer_leadership_to(1)
+    assert deadline <= expiry(cluster, b"b") <= deadline + LATE_S
+
+
+def test_ordinary_writes_need_no_further_entry():
+    cluster = started()
+    cluster.run(2)
+    log = cluster.leader().replica.raft.log
+    put(cluster, 20, b"first")
+    cluster.run(2)
+    before = log.last_index
+    put(cluster, 20)
+    cluster.run(12)
+    assert log.last_index == before + 1
+
+
+@pytest.mark.parametrize("error_s", [0, 86_400])
+def test_lone_node_counts_its_running_time_across_restarts(error_s):
+    cluster = started(1)
+    deadline = put(cluster, 160)
+    for _ in range(2):
+        cluster.run(62)
+        cluster.machines[0].clock_error_s += error_s
+        stop_all(cluster, 1)
+    assert deadline <= expiry(cluster) <= deadline + 10
+
+
+def test_lone_node_hands_its_deadlines_to_the_members_that_join():
+    cluster = started(1, errors=[-7200])
+    deadline = put(cluster, 60)
+    for name in ("n1", "n2"):
+        cluster.add(name).start()
+    cluster.until(lambda: len(cluster.leader().replica.raft.membership.voters) == 3)
+    cluster.run(12)
+    cluster.transfer_leadership_to(1)
+    assert deadline <= expiry(cluster) <= deadline + LATE_S

@@ -1,0 +1,87 @@
+"""A replica lets its engine settle before it applies more entries."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvnode.errors import Timeout
+from kvnode.server.core.store.commands.sessions import SessionDestroy
+from kvnode.server.replication.replica.facade import Consistency
+from tests.server.replication.replica.clocks.sessions import A, B, create, done, renew, submit
+from tests.support.cluster import Completion, SimulatedCluster
+from tests.support.store.memory import MemoryEngine
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def steps_left(monkeypatch: pytest.MonkeyPatch) -> list[None]:
+    """Return a list with one item for each step that the engines still need."""
+    steps: list[None] = []
+    monkeypatch.setattr(MemoryEngine, "is_settled", property(lambda _: not steps))
+    monkeypatch.setattr(MemoryEngine, "settle", lambda _: steps.pop())
+    return steps
+
+
+def test_entries_wait_until_the_engine_has_settled(steps_left: list[None]) -> None:
+    cluster = SimulatedCluster(1)
+    leader = cluster.found().led_by(0)
+    leader.worker.hold = True
+    steps_left += [None] * 3
+    completion = leader.write(b"key")
+    cluster.run(0.5)
+    assert (completion.calls, leader.replica.store.get(b"key")) == (0, None)
+    leader.worker.hold = False
+    leader.worker.release()
+    cluster.until(lambda: completion.calls)
+    assert (completion.error, steps_left) == (None, [])
+
+
+def test_restarted_node_settles_without_a_new_entry(steps_left: list[None]) -> None:
+    cluster = SimulatedCluster(3)
+    cluster.found().led_by(0)
+    for machine in cluster.machines:
+        machine.kill()
+    steps_left += [None] * 3
+    cluster.machines[1].start()
+    cluster.until(lambda: not steps_left)
+    assert not cluster.machines[1].replica.node.is_leader
+
+
+@pytest.mark.parametrize("through", [0, 1])
+def test_sessions_are_renewed_while_the_leader_settles(
+    steps_left: list[None], through: int
+) -> None:
+    cluster = SimulatedCluster(3)
+    leader = cluster.found().led_by(0)
+    for session in (A, B):
+        submit(cluster, leader, create(session))
+    for machine in cluster.machines:
+        machine.worker.hold = True
+    # The engine is unsettled after the next entry, while the applier holds no other entry.
+    leader.replica.node.events.applied.append(lambda _: steps_left.append(None))
+    done(cluster, leader.write(b"large"))
+    destruction = leader.submit(SessionDestroy(B))
+    cluster.run(0.5)
+    surviving, ending = (renew(cluster.machines[through], session) for session in (A, B))
+    cluster.run(2)
+    assert (surviving.calls, surviving.error) == (1, None)
+    assert surviving.value == leader.replica.store.session(A) is not None
+    assert (destruction.calls, ending.calls) == (0, 0)
+
+
+@pytest.mark.parametrize("is_hung", [False, True])
+def test_read_waits_for_long_work_unless_it_hangs(steps_left: list[None], is_hung: bool) -> None:
+    cluster = SimulatedCluster(1)
+    leader = cluster.found().led_by(0)
+    leader.worker.hold = True
+    steps_left += [None] * 20
+    leader.write(b"key")
+    cluster.run(0.5)
+    leader.replica.read(Consistency.CONSISTENT, read := Completion())
+    for second in range(25):
+        cluster.run(1)
+        if second < 5 or not is_hung:
+            leader.worker.release()
+    assert read.calls == 1
+    assert isinstance(read.error, Timeout) if is_hung else read.error is None
