@@ -15,7 +15,7 @@ something, and 4 for a saved plan whose target has changed.
 - ``splitter.py`` separates options from arguments, and ``arguments.py`` passes them to typer.
   ``durations.py`` and ``inputs.py`` parse input; ``formatting.py``, ``output.py`` and ``streams.py`` write
   output, ``hints.py`` adds advice to it, and ``progress.py`` draws a bar.
-- ``acl/``, ``archives/``, ``benchmarking/``, ``cluster/``, ``keys/`` and ``watching/`` hold the logic that
+- ``acl/``, ``archives/``, ``bench/``, ``cluster/``, ``keys/`` and ``watching/`` hold the logic that
   commands share, by subject. ``lock_holders.py`` names the holders of locks.
 - ``migration/`` compares Consul with this cluster, for ``migrate check``.
 - ``help.py`` formats ``--help``, from which ``scripts/cli_docs.py`` generates the reference page.

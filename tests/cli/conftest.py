@@ -61,7 +61,7 @@ def run(cluster_of_one: str) -> Run:
 def counted_bench(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make ``kvnode bench`` count readings of its clock as milliseconds, so that its work is fixed."""
     monkeypatch.setattr("kvnode.cli.bench.load.monotonic", itertools.count(1, 0.001).__next__)
-    monkeypatch.setattr("kvnode.cli.benchmarking.progress._INTERVAL_S", 0.002)
+    monkeypatch.setattr("kvnode.cli.bench.terminal.progress._INTERVAL_S", 0.002)
 
 
 @pytest.fixture(scope="session")

@@ -12,7 +12,7 @@ itself. Each connection has one request in flight.
 - ``experiment`` produces one JSON document. ``verdicts`` judges it, and ``comparison`` judges two. The text,
   the HTML report and the exit code all derive from those verdicts. ``answer`` sums them up.
 - ``resources`` and ``lateness`` measure the nodes and the generator, and ``limits`` names the bottleneck.
-- ``parallel`` divides the connections among processes.
+- ``parallel`` divides the connections among processes. ``terminal`` shows the progress and the results.
 - Unsuccessful requests are counted separately: *refused* (the server reports that nothing happened),
   *unknown* (no response, or an inconclusive one) and *failed* (an invalid request).
 """

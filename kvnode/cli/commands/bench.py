@@ -16,15 +16,15 @@ from yarl import URL
 from kvnode.cli.bench.capacity import CapacitySearch, RateStep
 from kvnode.cli.bench.experiment import Experiment
 from kvnode.cli.bench.plan import BenchPlan, Operation
-from kvnode.cli.bench.thresholds import Threshold
-from kvnode.cli.benchmarking.preflight import (
+from kvnode.cli.bench.terminal.preflight import (
     check_tls_options,
     find_present_load,
     require_present_load,
 )
-from kvnode.cli.benchmarking.printing import HtmlOption, print_run
-from kvnode.cli.benchmarking.progress import showing_progress
-from kvnode.cli.benchmarking.signals import stop_on_signals
+from kvnode.cli.bench.terminal.printing import HtmlOption, print_run
+from kvnode.cli.bench.terminal.progress import showing_progress
+from kvnode.cli.bench.terminal.signals import stop_on_signals
+from kvnode.cli.bench.thresholds import Threshold
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.durations import duration_option
 from kvnode.cli.output import Output, OutputOption, fail, print_message

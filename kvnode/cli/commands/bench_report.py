@@ -9,7 +9,7 @@ import typer
 
 from kvnode.cli.bench.comparison import compare, differing_settings, side_by_side
 from kvnode.cli.bench.summary import RunSummary
-from kvnode.cli.benchmarking.printing import (
+from kvnode.cli.bench.terminal.printing import (
     HtmlOption,
     print_verdict,
     print_verdicts,

@@ -286,7 +286,7 @@ def test_current_mix_is_that_of_the_present_load(run: Run, monkeypatch: pytest.M
     usage = {"Addresses": [{"Nodes": [load]}], "Members": [], "Truncated": False}
     reports = iter([usage, usage | {"Addresses": []}, None])
     monkeypatch.setattr(
-        "kvnode.cli.benchmarking.preflight.cluster_usage", lambda *_, **__: next(reports)
+        "kvnode.cli.bench.terminal.preflight.cluster_usage", lambda *_, **__: next(reports)
     )
     words = ("bench", "--mix=current", "-d", "0.1", "-c", "2", "--keys", "2", "-o", "json")
     document = json.loads(run(*words).stdout)

@@ -8,7 +8,7 @@ import pytest
 from typer.testing import CliRunner
 
 from kvnode.cli.app import app
-from kvnode.cli.benchmarking.preflight import check_tls_options
+from kvnode.cli.bench.terminal.preflight import check_tls_options
 from kvnode.cli.connection import ClusterAccess
 from kvnode.client.tls import ClientTls
 from tests.support.certificates import Files, files
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 async def test_wrong_tls_option_gets_one_line(
     files: Files, scheme: str, advice: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvnode.cli.benchmarking.preflight._TIMEOUT_S", HANG_S)
+    monkeypatch.setattr("kvnode.cli.bench.terminal.preflight._TIMEOUT_S", HANG_S)
     async with HttpNode(tls=files) as node:
         words = ["bench", "--http-addr", node.url.replace("https://", scheme)]
         done = await asyncio.to_thread(CliRunner().invoke, app, words)
