@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import os
 import secrets
-import select
+import selectors
 import socket
 import sys
 import threading
@@ -103,13 +103,16 @@ def _query_of(url: str) -> dict[str, str]:
 
 def _await_response(listener: _Listener | None, state: str, *, reads_stdin: bool) -> dict[str, str]:
     """Return the parameters of the redirect, from the browser or from a pasted line."""
-    sources = ([listener.fileno()] if listener else []) + ([_STDIN] if reads_stdin else [])
+    # epoll rejects a regular file as standard input, and macOS cannot poll a terminal.
+    selector = selectors.SelectSelector() if sys.platform == "darwin" else selectors.PollSelector()
+    for source in ([listener.fileno()] if listener else []) + ([_STDIN] if reads_stdin else []):
+        selector.register(source, selectors.EVENT_READ)
     deadline, pasted = time.monotonic() + _WAIT_S, b""
     while listener is None or not listener.response:
         if time.monotonic() > deadline:
             fail(f"the sign-in was not completed within {_WAIT_S // 60} minutes")
-        for source in select.select(sources, [], [], _POLL_S)[0]:
-            if listener is not None and source == listener.fileno():
+        for ready, _ in selector.select(_POLL_S):
+            if listener is not None and ready.fd == listener.fileno():
                 listener.handle_request()
                 continue
             chunk = os.read(_STDIN, 65536)

@@ -18,7 +18,7 @@ from __future__ import annotations
 import json
 import math
 import os
-import select
+import selectors
 import signal
 import socket
 import subprocess
@@ -144,7 +144,10 @@ class _Guard:
                 if not self._awaits_jobs(self._returncode) or now >= linger_until:
                     return "exited"
                 timeout_s = min(timeout_s, _POLL_S)
-            readable = select.select([self._channel, child_exited], [], [], timeout_s)[0]
+            with selectors.DefaultSelector() as selector:  # select() fails above descriptor 1023
+                selector.register(self._channel, selectors.EVENT_READ)
+                selector.register(child_exited, selectors.EVENT_READ)
+                readable = [key.fileobj for key, _ in selector.select(timeout_s)]
             if not readable and time.monotonic() >= deadline:
                 return "expired"
             if child_exited in readable:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+import resource
 import signal
 import subprocess
 import sys
 import time
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +36,18 @@ async def start_worker(
     seen = directory / "seen"
     await until(lambda: seen.exists() and seen.read_text())
     return child, int(seen.read_text())
+
+
+async def test_command_runs_when_the_low_file_descriptors_are_taken() -> None:
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with ExitStack() as stack:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max(limits[0], 2048), limits[1]))
+        stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
+        for _ in range(1024):
+            stack.callback(os.close, os.open(os.devnull, os.O_RDONLY))
+        child = await Child.start(["sleep", "60"], os.environ, stdin=subprocess.DEVNULL)
+        child.send_signal(signal.SIGUSR1)
+        assert await child.wait() == ChildOutcome(-signal.SIGUSR1)
 
 
 def assert_gone(pid: int) -> None:
