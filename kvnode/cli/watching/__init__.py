@@ -1,4 +1,5 @@
 """Supports the commands that follow a prefix, such as ``exec``, ``sync`` and ``render``.
 
-``prefixes`` selects the keys, ``key_watcher`` waits for changes, and ``templates`` renders files from them.
+``prefixes`` selects the keys, ``key_watcher`` waits for changes, ``key_groups`` lets many keys share its
+queries, and ``templates`` renders files from them.
 """

@@ -7,12 +7,20 @@ import resource
 import signal
 import sys
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kvnode.cli.output import print_message
+from kvnode.cli.watching.key_groups import (
+    GROUPS_MAX,
+    Listing,
+    Pairs,
+    group_keys,
+    poll_keys,
+    shared_prefix,
+)
 from kvnode.cli.watching.prefixes import narrow_to_folder, relative_items, resolve_prefix
 from kvnode.client import KvnodeClient
 from kvnode.client.catalog_results import parse_instances
@@ -32,7 +40,10 @@ SETTLE_S: Final = 0.5
 """Changes within this time of each other are coalesced."""
 SETTLE_MAX_S: Final = 5.0
 """The longest time for which a burst of changes can delay the notification."""
-_SPARE_FILES: Final = 100
+POLL_S: Final = 2.0
+"""The interval for keys whose folder cannot be watched."""
+_SPARE_FILES: Final = 32
+_REJECTIONS_MAX: Final = 3
 
 
 def exit_on_sigterm() -> None:
@@ -40,13 +51,14 @@ def exit_on_sigterm() -> None:
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(0))
 
 
-def _allow_open_files(count: int) -> None:
-    """Raise the soft limit only if necessary, because child processes inherit it."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != resource.RLIM_INFINITY and soft < count:
-        highest = count if hard == resource.RLIM_INFINITY else min(count, hard)
-        with suppress(OSError, ValueError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (highest, hard))
+def _require_open_files(queries: int) -> None:
+    """Raise ``KvnodeError`` unless the queries leave enough files to write the output and run a command."""
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    if limit != resource.RLIM_INFINITY and limit < queries + _SPARE_FILES:
+        raise KvnodeError(
+            f"cannot watch everything: {queries} queries need {queries + _SPARE_FILES} open files, but "
+            f"the limit is {limit}; raise it with ulimit -n, or use fewer prefixes and services"
+        )
 
 
 class _State(NamedTuple):
@@ -97,13 +109,20 @@ class ServiceTarget(NamedTuple):
 
 
 Target = WatchTarget | ServiceTarget
+_Query = Target | frozenset[str]
+"""The subject of one blocking query: a target, or a group of keys."""
+
+
+def _key(name: str) -> WatchTarget:
+    return WatchTarget(name, is_prefix=False)
 
 
 class KeyWatcher:
     """Watches targets and caches their last state, which stays available while the cluster is unreachable.
 
-    Each target has one blocking query, which lasts while it is watched. Reads see their results only after
-    ``changed`` has returned. Between its calls, another thread may read in a ``CancelScope``.
+    Each target has one blocking query, which lasts while it is watched. Many single keys share their queries,
+    or are polled; see ``key_groups.py``. Reads see the results only after ``changed`` has returned. Between
+    its calls, another thread may read in a ``CancelScope``.
 
     Args:
         kv: The client.
@@ -118,8 +137,17 @@ class KeyWatcher:
         """The target and the literal prefix for each prefix as the user gave it. A folder stays a folder."""
         self._used: set[Target] = set()
         """The targets that were read since the last ``forget_unused``."""
-        self._followers: dict[Target, asyncio.Task[None]] = {}
-        self._unreported: dict[Target, _State] = {}
+        self._followers: dict[_Query, asyncio.Task[None]] = {}
+        self._behind: set[_Query] = set()
+        """The groups without a confirmed listing, which may lack their part of a transaction."""
+        self._caught_up = asyncio.Event()
+        self._polled: set[str] = set()
+        self._unlistable: set[str] = set()
+        """The prefixes whose keys are polled, because a ``Listing`` has given up."""
+        self._latest: dict[Target, _State] = {}
+        """The newest state of each target, which ``changed`` makes visible."""
+        self._has_news = False
+        self._successes = 0
         self._arrival = asyncio.Event()
         self._hangup = asyncio.Event()
         self._backoff = Backoff(0.2, 5.0)
@@ -152,7 +180,8 @@ class KeyWatcher:
         """
         self._used.add(target)
         if target not in self._known:
-            self._known[target] = await self._retrying(partial(target.fetch, self._kv, None, 0))
+            state = await self._retrying(partial(target.fetch, self._kv, None, 0))
+            self._known[target] = self._latest[target] = state
         return self._known[target].results
 
     async def items(self, prefix: str, *, prefer_folder: bool = False) -> list[Item]:
@@ -171,38 +200,83 @@ class KeyWatcher:
         """Wait until a watched value or instance changes, or one is added or deleted.
 
         A burst of changes is coalesced. Errors are retried indefinitely.
+
+        Raises:
+            KvnodeError: The queries exceed a limit on open files or connections.
         """
         self._is_watching = True
-        _allow_open_files(len(self._known) + _SPARE_FILES)
-        for target in self._known.keys() - self._followers.keys():
-            self._followers[target] = asyncio.create_task(self._follow(target))
+        await self._assign_queries()
         async with running(self._settled(), self._hangup.wait()) as waits:
-            tasks = [*waits, *self._followers.values()]
-            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        for task in done:
-            task.result()  # a follower ends only with an unexpected error
+            pending = {*waits, *self._followers.values()}
+            while not any(wait.done() for wait in waits):
+                done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                for task in done:
+                    task.result()
         self._hangup.clear()
-        self._known |= self._unreported
-        self._unreported.clear()
+        self._known |= self._latest
+        self._has_news = False
 
     async def forget_unused(self) -> None:
         """Stop watching the targets that were not read since the last call."""
         unused, self._used = self._known.keys() - self._used, set()
-        await cancel_all([self._followers.pop(each) for each in unused & self._followers.keys()])
-        self._failing -= unused
+        groups = [query for query in self._followers if isinstance(query, frozenset)]
+        await self._stop([*unused, *(g for g in groups if not unused.isdisjoint(map(_key, g)))])
         for target in unused:
-            del self._known[target]
-            self._unreported.pop(target, None)
+            del self._known[target], self._latest[target]
 
     async def aclose(self) -> None:
         """End the blocking queries."""
         await cancel_all(self._followers.values())
 
+    async def _stop(self, queries: Iterable[_Query]) -> None:
+        stopped = self._followers.keys() & queries
+        await cancel_all([self._followers.pop(query) for query in stopped])
+        self._failing -= stopped
+        self._behind -= stopped
+
+    async def _assign_queries(self) -> None:
+        """Make sure that each target has one blocking query, or else is polled."""
+        keys = {t.name for t in self._known if isinstance(t, WatchTarget) and not t.is_prefix}
+        queries: set[_Query] = {*(self._known.keys() - map(_key, keys))}
+        polled: set[str] = set()
+        for group in group_keys(keys):
+            if len(group) == 1:
+                queries.add(_key(*group))
+            elif shared_prefix(group) in self._unlistable:
+                polled |= group
+            else:
+                queries.add(group)
+        _require_open_files(len(queries))
+        self._polled = polled
+        await self._stop(self._followers.keys() - queries)
+        for query in queries - self._followers.keys():
+            if isinstance(query, frozenset):
+                self._behind.add(query)
+                self._followers[query] = asyncio.create_task(self._follow_group(query))
+            else:
+                self._followers[query] = asyncio.create_task(self._follow(query))
+
     async def _settled(self) -> None:
-        while not self._unreported:
-            await self._next_arrival()
+        while not self._has_news:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(POLL_S):
+                    await self._next_arrival()
+            await self._poll()
+        deadline = time.monotonic() + SETTLE_MAX_S
+        while True:
+            await self._quiet(deadline)
+            self._arrival.clear()
+            while self._behind:
+                self._caught_up.clear()
+                await self._caught_up.wait()
+            # The polled keys may hold the rest of a transaction, or the first part of another one.
+            await self._poll()
+            if not self._behind and (not self._arrival.is_set() or time.monotonic() >= deadline):
+                return
+
+    async def _quiet(self, deadline: float) -> None:
         with suppress(TimeoutError):
-            async with asyncio.timeout(SETTLE_MAX_S):
+            async with asyncio.timeout(deadline - time.monotonic()):
                 while True:
                     # A query that waits for its retry may have missed its part of a transaction.
                     resumed_at = max(self._retry_at, self._kv.requester.paused_until)
@@ -214,19 +288,67 @@ class KeyWatcher:
         await self._arrival.wait()
 
     async def _follow(self, target: Target) -> None:
-        state = self._known[target]
         while True:
+            # With index 0 the server would not wait.
+            fetch = partial(target.fetch, self._kv, max(1, self._latest[target].at), WAIT_S)
+            self._note_state(target, await self._persisting(target, fetch))
+
+    async def _follow_group(self, keys: frozenset[str]) -> None:
+        listing = Listing(self._kv, keys)
+        while pairs := await self._persisting(
+            keys, lambda: listing.next(self._pairs(keys), WAIT_S)
+        ):
+            self._behind.add(keys)
+            if await self._persisting(keys, partial(listing.confirm, self._pairs(keys), pairs)):
+                self._note_pairs(pairs)
+                self._note_caught_up(keys)
+        self._unlistable.add(shared_prefix(keys))
+        self._polled |= keys
+        self._arrival.set()  # a running poll lacks these keys
+        self._note_caught_up(keys)
+
+    def _note_caught_up(self, keys: frozenset[str]) -> None:
+        self._behind.discard(keys)
+        self._caught_up.set()
+
+    async def _poll(self) -> None:
+        if self._polled:
+            poll = partial(poll_keys, self._kv, self._pairs(self._polled))
+            self._note_pairs(await self._persisting(poll_keys, poll))
+
+    def _pairs(self, keys: Iterable[str]) -> Pairs:
+        return {key: next(iter(self._latest[_key(key)].results), None) for key in keys}
+
+    def _note_pairs(self, pairs: Pairs) -> None:
+        for key, pair in pairs.items():
+            at = self._latest[_key(key)].at
+            state = _State([pair], {key: pair.value}, at) if pair else _State([], {}, at)
+            self._note_state(_key(key), state)
+
+    def _note_state(self, target: Target, state: _State) -> None:
+        if state.content != self._latest[target].content:
+            self._has_news = True
+            self._arrival.set()
+        self._latest[target] = state
+
+    async def _persisting(self, name: object, request: Callable[[], Awaitable[T]]) -> T:
+        """Retry every error, unless there are many queries and only some of them get a connection."""
+        rejections = 0
+        while True:
+            successes = self._successes
             try:
-                # With index 0 the server would not wait.
-                latest = await target.fetch(self._kv, max(1, state.at), WAIT_S)
+                result = await request()
             except KvnodeError as error:
-                await self._pause(target, error)
-                continue
-            self._note_success(target)
-            if latest.content != state.content:
-                self._unreported[target] = latest
-                self._arrival.set()
-            state = latest
+                await self._pause(name, error)
+                rejections += isinstance(error, NotNow) and self._successes > successes
+                if rejections >= _REJECTIONS_MAX and len(self._followers) > GROUPS_MAX:
+                    raise KvnodeError(
+                        f"cannot watch everything: some of {len(self._followers)} queries keep failing, "
+                        f"probably at a limit on connections: {error}"
+                    ) from error
+            else:
+                self._note_success(name)
+                return result
 
     async def _retrying(self, request: Callable[[], Awaitable[T]]) -> T:
         while True:
@@ -241,6 +363,7 @@ class KeyWatcher:
                 return result
 
     def _note_success(self, request: object) -> None:
+        self._successes += 1
         if self._failing == {request}:
             print_message("the cluster is available again")
             self._backoff.reset()

@@ -1,0 +1,175 @@
+"""Follows many single keys over few connections: by listing their folders, or else by polling them."""
+
+from __future__ import annotations
+
+import json
+import os.path
+import time
+from collections import deque
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Final
+
+from kvnode.cli.concurrency import map_concurrently
+from kvnode.client import KvnodeClient
+from kvnode.client.origin import number_in
+from kvnode.client.results import KVPair, parse_pairs, parse_results
+from kvnode.client.routes import Reply, blocking_query, kv_path, make_query, next_after
+from kvnode.client.transactions import Transaction
+from kvnode.errors import BadRequest, NotNow, TransactionFailed
+
+Pairs = Mapping[str, KVPair | None]
+"""The pair of each key, or None if the key does not exist."""
+
+GROUPS_MAX: Final = 32
+_OTHER_KEYS_MAX: Final = 1000
+_OTHER_BYTES_MAX: Final = 128 * 1024
+"""A listing may have as many unrelated keys and bytes as watched ones, plus these amounts."""
+_BUSY_WAKEUPS: Final = 20
+_BUSY_S: Final = 20.0
+"""A folder is busy if unrelated changes cause ``_BUSY_WAKEUPS`` listings within this time."""
+_OPERATIONS_MAX: Final = 64
+"""Consul's limit for a transaction."""
+_ATTEMPTS_MAX: Final = 20
+
+
+def group_keys(keys: Collection[str]) -> list[frozenset[str]]:
+    """Split keys into at most ``GROUPS_MAX`` groups, by their deepest folders. Few keys stay alone."""
+    if len(keys) <= GROUPS_MAX:
+        return [frozenset([key]) for key in keys]
+    folders = {key: tuple(key.split("/")[:-1]) for key in keys}
+    distinct = set(folders.values())
+    depth = max(map(len, distinct))
+    while len({folder[:depth] for folder in distinct}) > GROUPS_MAX:
+        depth -= 1
+    groups: dict[tuple[str, ...], list[str]] = {}
+    for key, folder in folders.items():
+        groups.setdefault(folder[:depth], []).append(key)
+    return [frozenset(group) for group in groups.values()]
+
+
+def shared_prefix(keys: Iterable[str]) -> str:
+    """Return the longest literal prefix of all the keys."""
+    return os.path.commonprefix(list(keys))  # noqa: RUF071 - keys are not paths
+
+
+class Listing:
+    """Reads a group of keys with one query for their shared prefix."""
+
+    def __init__(self, kv: KvnodeClient, keys: frozenset[str]) -> None:
+        self._kv = kv
+        self._keys = keys
+        self._prefix = shared_prefix(keys)
+        self._limit = 2 * len(keys) + _OTHER_KEYS_MAX
+        self._index: int | None = None
+        self._idle_wakeups: deque[float] = deque(maxlen=_BUSY_WAKEUPS)
+
+    async def next(self, known: Pairs, wait_s: float) -> Pairs | None:
+        """Return the pairs. After the first call, wait for a change under the prefix first.
+
+        Return None if the prefix cannot be listed, or has too many or too busy other keys.
+        """
+        try:
+            # Consul ignores the limit, so the names are counted before any value is downloaded.
+            if self._index is None:
+                names = await self._list(make_query(keys=True))
+                if next_after(names) or len(json.loads(names.items)) > self._limit:
+                    return None
+            blocking, wait_s = blocking_query(self._index, wait_s)
+            reply = await self._list(make_query(recurse=True) + blocking, wait_s)
+            listed = {pair.key: pair for pair in parse_pairs(reply.items)}
+            if next_after(reply) or self._is_mostly_unrelated(listed.values()):
+                return None
+        except BadRequest:
+            return None
+        pairs = {key: listed.get(key) for key in self._keys}
+        self._index = max(1, number_in(reply.headers, "X-Consul-Index"))
+        return None if pairs == known and self._note_idle_wakeup() else pairs
+
+    async def confirm(self, known: Pairs, pairs: Pairs) -> bool:
+        """Whether the keys that have left the listing are deleted, and not only hidden by an ACL.
+
+        If one exists again, the next listing does not wait.
+
+        Raises:
+            PermissionDenied: A key is hidden.
+        """
+        vanished = [key for key in self._keys if known[key] and not pairs[key]]
+        if await _outdated(self._kv, pairs, vanished):
+            self._index = None
+        return self._index is not None
+
+    async def _list(self, query: list[tuple[str, str]], wait_s: float = 0) -> Reply:
+        return await self._kv.requester.request(
+            "GET", kv_path(self._prefix), query + make_query(limit=self._limit),
+            safe=True, wait_s=wait_s, allow_missing=True,
+        )  # fmt: skip
+
+    def _is_mostly_unrelated(self, pairs: Iterable[KVPair]) -> bool:
+        excess = sum(
+            (len(pair.key) + len(pair.value)) * (-1 if pair.key in self._keys else 1)
+            for pair in pairs
+        )
+        return excess > _OTHER_BYTES_MAX
+
+    def _note_idle_wakeup(self) -> bool:
+        """Count a listing that changed nothing, and return whether the folder is busy."""
+        wakeups = self._idle_wakeups
+        wakeups.append(time.monotonic())
+        return len(wakeups) == _BUSY_WAKEUPS and wakeups[-1] - wakeups[0] < _BUSY_S
+
+
+async def poll_keys(kv: KvnodeClient, known: Pairs) -> Pairs:
+    """Return the pairs as they were at one moment. This needs only read access to the keys themselves.
+
+    Changed keys are read again until a check confirms all pairs. Each was then read before the check began,
+    and was still current afterwards, so none holds half of a transaction.
+
+    Raises:
+        NotNow: The keys did not stop changing.
+    """
+    pairs = dict(known)
+    changed: set[str] = set()
+    for _ in range(_ATTEMPTS_MAX):
+        # The keys that have changed come first, which leaves them the least time to change again.
+        outdated = await _outdated(kv, pairs, list(changed)) or await _outdated(
+            kv, pairs, [key for key in pairs if key not in changed]
+        )
+        if not outdated:
+            return pairs
+        changed.update(outdated)
+        pairs.update(zip(outdated, await map_concurrently(kv.get, outdated), strict=True))
+    raise NotNow("the watched keys change too often to be read consistently")
+
+
+async def _outdated(kv: KvnodeClient, pairs: Pairs, keys: Sequence[str]) -> list[str]:
+    """Return those of ``keys`` whose pairs are no longer current."""
+    outdated = []
+    for start in range(0, len(keys), _OPERATIONS_MAX):
+        batch = keys[start : start + _OPERATIONS_MAX]
+        if not await _is_confirmed(kv, pairs, batch):
+            current = await map_concurrently(kv.get, batch)
+            outdated += [key for key, now in zip(batch, current, strict=True) if now != pairs[key]]
+    return outdated
+
+
+async def _is_confirmed(kv: KvnodeClient, pairs: Pairs, keys: Sequence[str]) -> bool:
+    """Whether a read-only transaction, which transfers no values, shows that the pairs are current."""
+    transaction = Transaction(
+        lambda body: kv.requester.request("PUT", "/v1/txn", body=body, safe=True)
+    )
+    missing = {position for position, key in enumerate(keys) if pairs[key] is None}
+    try:
+        for key in keys:
+            if pair := pairs[key]:
+                transaction.check(key, pair.modify_index)
+            else:
+                transaction.get(key)  # Consul requires write access for check-not-exists
+        parse_results((await transaction.commit()).body)
+    except TransactionFailed as error:
+        failures = dict(error.failures)
+        return failures.keys() == missing and all(
+            message.endswith("doesn't exist") for message in failures.values()
+        )
+    except BadRequest:  # for example, a proxy allows only GET
+        return False
+    return not missing
