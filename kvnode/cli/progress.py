@@ -9,6 +9,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
+from kvnode.cli.streams import print_message
+
 _DELAY_S: Final = 0.5
 """Shorter work shows no bar, and therefore does not import rich."""
 _REFRESH_S: Final = 0.1
@@ -16,16 +18,22 @@ _REFRESH_S: Final = 0.1
 
 @contextmanager
 def progress(
-    what: str, total: int | None = None, *, in_bytes: bool = False, then: str = ""
+    what: str,
+    total: int | None = None,
+    *,
+    in_bytes: bool = False,
+    then: str = "",
+    logs_keys: bool = False,
 ) -> Iterator[Callable[[int], None]]:
     """Show a progress bar if stderr is a terminal. Yield a function that advances it.
 
     A bar that counts neither toward a total nor in bytes shows the elapsed time. ``then`` names work of that
-    kind which follows, and replaces the full bar.
+    kind which follows, and replaces the full bar. With ``logs_keys``, a pipe gets a line for each tenth of
+    the total.
     """
     bar = _Bar(what, total, in_bytes, then)
     if not sys.stderr.isatty():
-        yield bar.advance
+        yield bar.advance_and_log if logs_keys else bar.advance
         return
     finished = threading.Event()
     thread = threading.Thread(target=bar.draw_until, args=[finished], daemon=True)
@@ -47,6 +55,12 @@ class _Bar:
 
     def advance(self, count: int) -> None:
         self.completed += count
+
+    def advance_and_log(self, count: int) -> None:
+        total, before = self.total or 0, self.completed
+        self.advance(count)
+        if self.completed < total and self.completed * 10 // total != before * 10 // total:
+            print_message(f"{self.completed} of {total} keys done")
 
     def draw_until(self, finished: threading.Event) -> None:
         if not finished.wait(_DELAY_S):

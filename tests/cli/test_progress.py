@@ -42,3 +42,10 @@ def test_short_work_shows_nothing(terminal: io.StringIO, monkeypatch: pytest.Mon
     with progress("parsing"):
         pass
     assert not terminal.getvalue()
+
+
+def test_pipe_gets_a_line_for_each_tenth_of_the_keys(capsys: pytest.CaptureFixture[str]) -> None:
+    with progress("writing", 40, logs_keys=True) as advance:
+        for _ in range(40):
+            advance(1)
+    assert capsys.readouterr().err.splitlines() == [f"{n} of 40 keys done" for n in range(4, 40, 4)]

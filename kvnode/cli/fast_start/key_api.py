@@ -150,20 +150,24 @@ class KeyApi:
 
     def delete_tree(self, prefix: str) -> int:
         """Delete a prefix. Return the index of the write, or 0 if the server reports none."""
-        if PLAIN_KEY.fullmatch(prefix):
-            response = self.request("DELETE", _path(prefix), {"recurse": True})
-            _is_applied(response)  # raises if the response is from another kind of server
-            return int(response.headers.get("X-Kvnode-Index") or 0)
-        from kvnode.cli.keys.deletion import delete_tree
+        from kvnode.cli.progress import progress
 
-        return self.cluster.call(lambda kv: delete_tree(kv, prefix))
+        with progress("deleting"):
+            if PLAIN_KEY.fullmatch(prefix):
+                response = self.request("DELETE", _path(prefix), {"recurse": True})
+                _is_applied(response)  # raises if the response is from another kind of server
+                return int(response.headers.get("X-Kvnode-Index") or 0)
+            from kvnode.cli.keys.deletion import delete_tree
+
+            return self.cluster.call(lambda kv: delete_tree(kv, prefix))
 
     def undo_if_logged(self, index: int, prefix: str) -> str:
         """Return the command that undoes a write, or an empty string. Warn if it cannot be undone."""
         from kvnode.cli.keys.undo_hint import common_folder, undo_of, undoable
+        from kvnode.cli.progress import progress
 
         # The write has succeeded, so this must not fail the command.
-        with suppress(KvnodeError, ValueError):
+        with suppress(KvnodeError, ValueError), progress("checking the history"):
             if index and undoable([self._log_page(index, common_folder([prefix]))]):
                 return undo_of([index], prefix)
         return ""

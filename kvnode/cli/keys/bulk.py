@@ -22,6 +22,8 @@ from kvnode.client.wording import with_missing_permission
 from kvnode.common.formats import Item
 from kvnode.errors import BadRequest, KvnodeError, Reason, TransactionFailed, ValueTooLarge
 
+_QUIET_KEYS_MAX: Final = 5000
+"""An import of up to this many keys logs no progress, like a plan that fits one write."""
 CONCURRENT_WRITES: Final = 16
 """The number of concurrent requests that write a single key."""
 CONCURRENT_BATCHES: Final = 4
@@ -105,7 +107,7 @@ async def write_all(kv: KvnodeClient, items: Sequence[Item]) -> Written:
         return Written(effect, [index_of(reply)] if effect and sum(effect) > 1 else [])
     if len(items) > 1:
         print_message("too large for one transaction; writing in batches")
-    with progress("importing", len(items)) as advance:
+    with progress("importing", len(items), logs_keys=len(items) > _QUIET_KEYS_MAX) as advance:
         writer = _BatchWriter(kv, items, advance)
         try:
             await writer.run()

@@ -14,6 +14,7 @@ from kvnode.cli.concurrency import map_concurrently
 from kvnode.cli.formatting import NOTHING_CHANGED
 from kvnode.cli.keys.undo_hint import common_folder, undo_of, undoable
 from kvnode.cli.output import fail
+from kvnode.cli.progress import progress
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.differences import Difference, Plan, is_same
 from kvnode.client.origin import number_in
@@ -76,7 +77,8 @@ async def undoable_writes(
         with suppress(KvnodeError, TimeoutError):  # this must not change the command's outcome
             async with asyncio.timeout(_LOOKUP_S if has_failed else None):
                 read = partial(_log_page, kv, common_folder([prefix]))
-                pages = await map_concurrently(read, indexes)
+                with progress("checking the history"):
+                    pages = await map_concurrently(read, indexes)
             return [write["Index"] for write in undoable(pages) or ()]
     return indexes
 

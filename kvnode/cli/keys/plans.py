@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shlex
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from enum import StrEnum
@@ -109,7 +108,9 @@ def print_changes(plan: Plan, output: Output, /, *, values: bool = True, **facts
     ``facts`` are further fields for JSON.
     """
     if output is Output.text:
-        emit_lines(_change_lines(plan, values=values))
+        with progress("comparing"):
+            lines = list(_change_lines(plan, values=values))
+        emit_lines(lines)
         return
     signs, changes = _signs(plan), sorted(plan.changes + plan.conflicts)
     groups = {"add": "+", "change": "~", "remove": "-"} | (
@@ -194,21 +195,15 @@ class _Progress:
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
         self._advance: Callable[[int], None] | None = None
-        self._total = self._left = 0
+        self._left = 0
         self.applied: Applied | None = None
 
     def __call__(self, applied: Applied, left: int) -> None:
         if self._advance is None:
-            self._total = self._left = left
+            self._left = left
             print_message(f"{counted_keys(left)} do not fit one write, so this is not atomic")
-            self._advance = self._stack.enter_context(progress("writing", left))
+            self._advance = self._stack.enter_context(progress("writing", left, logs_keys=True))
         self._advance(self._left - left)
-        if (
-            left
-            and not sys.stderr.isatty()
-            and left * 10 // self._total != self._left * 10 // self._total
-        ):
-            print_message(f"{self._total - left} of {self._total} keys done")
         self.applied, self._left = applied, left
 
 
