@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import resource
 import signal
 import sys
@@ -44,6 +45,7 @@ POLL_S: Final = 2.0
 """The interval for keys whose folder cannot be watched."""
 _SPARE_FILES: Final = 32
 _REJECTIONS_MAX: Final = 3
+"""How often a query may fail while others succeed, once it has been failing for ``WAIT_S``."""
 
 
 def exit_on_sigterm() -> None:
@@ -334,14 +336,21 @@ class KeyWatcher:
     async def _persisting(self, name: object, request: Callable[[], Awaitable[T]]) -> T:
         """Retry every error, unless there are many queries and only some of them get a connection."""
         rejections = 0
+        failing_since = math.inf
         while True:
             successes = self._successes
             try:
                 result = await request()
             except KvnodeError as error:
+                failing_since = min(failing_since, time.monotonic())
                 await self._pause(name, error)
                 rejections += isinstance(error, NotNow) and self._successes > successes
-                if rejections >= _REJECTIONS_MAX and len(self._followers) > GROUPS_MAX:
+                is_lasting = time.monotonic() - failing_since >= WAIT_S
+                if (
+                    is_lasting
+                    and rejections >= _REJECTIONS_MAX
+                    and len(self._followers) > GROUPS_MAX
+                ):
                     raise KvnodeError(
                         f"cannot watch everything: some of {len(self._followers)} queries keep failing, "
                         f"probably at a limit on connections: {error}"

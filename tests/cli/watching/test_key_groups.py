@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import resource
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, asynccontextmanager
@@ -172,14 +171,18 @@ async def test_too_few_open_files_are_an_error(address: str, admin: KvnodeClient
             await watcher.changed()
 
 
-async def test_query_that_never_gets_a_connection_is_an_error(admin: KvnodeClient) -> None:
+async def test_query_that_never_gets_a_connection_is_an_error(
+    admin: KvnodeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(key_watcher, "WAIT_S", 0.05)
     fetch = WatchTarget.fetch
 
-    async def limited(target: WatchTarget, kv: KvnodeClient, index: int | None, _: float) -> Any:
+    async def limited(
+        target: WatchTarget, kv: KvnodeClient, index: int | None, wait_s: float
+    ) -> Any:
         if index and target.name == "m/0/":
             raise Overloaded("too many connections")
-        await asyncio.sleep(0)
-        return await fetch(target, kv, index, 0.05)
+        return await fetch(target, kv, index, wait_s)
 
     async with aclosing(KeyWatcher(admin, lasting=True)) as watcher:
         for number in range(GROUPS_MAX + 1):
