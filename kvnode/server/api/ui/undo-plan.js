@@ -1,7 +1,7 @@
 // @ts-check
 // Decides what an undo may write, and in which order. This module does no I/O.
 //
-// The Python client has the same rules in `client/differences.py`. `tests/server/api/ui/test_undo_rules.py`
+// The Python client has the same rules in `client/differences.py`. `ui/test_undo_rules.py`
 // runs one table of cases through both, so add a case there for each new rule.
 
 /** @import { Change, Entry } from "./writes.js" */
