@@ -593,6 +593,7 @@ def counted(monkeypatch: pytest.MonkeyPatch) -> Counted:
     return counted
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_lagging_feeds_are_served_round_robin(
     node: HttpNode, feeds: feed_module.Feeds, counted: Counted
 ) -> None:
@@ -611,6 +612,7 @@ async def test_lagging_feeds_are_served_round_robin(
     assert ended == sorted(behind)
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_initial_state_yields_while_skipping_tombstones(
     node: HttpNode, feeds: feed_module.Feeds, counted: Counted
 ) -> None:
