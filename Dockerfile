@@ -8,7 +8,7 @@
 
 # A tag instead of a digest lets a rebuild pick up security updates. For a reproducible build, pin it:
 # --build-arg BASE_IMAGE=docker.io/library/python@sha256:…
-ARG BASE_IMAGE=docker.io/library/python:3.13-slim
+ARG BASE_IMAGE=docker.io/library/python:3.14-slim
 
 # ---- Build stage: a virtual environment with only kvnode and its dependencies -------------------------
 FROM ${BASE_IMAGE} AS build

@@ -7,9 +7,6 @@ PYTHON ?= python3
 # Unless PYTHON is given, prefer an optimized build of the same version, which needs about 15% less CPU time.
 INSTALL := $(PYTHON) scripts/install.py $(if $(filter file,$(origin PYTHON)),--prefer-optimized)
 VENV := .venv
-# This environment has the image's Python version. Any target can use it: make test VENV=.cache/venv-image
-IMAGE_VENV := .cache/venv-image
-INSTALL_VENV := $(INSTALL) $(if $(filter $(IMAGE_VENV),$(VENV)),--image) $(VENV)
 BIN := $(VENV)/bin
 DATA ?= data
 NODES ?= 3
@@ -75,13 +72,10 @@ format: install-dev ## sort imports and format the code
 
 ##@ Longer tests
 
-.PHONY: test-integration integration-tests
+.PHONY: test-integration
 test-integration: ## simulations, chaos, planted bugs, the chart, the browser, Consul, earlier releases, the compiled build
-	@echo 'This downloads Python, Helm, kubectl, promtool, Consul and its clients into .cache. As root on Debian,' >&2
+	@echo 'This downloads Helm, kubectl, promtool, Consul and its clients into .cache. As root on Debian,' >&2
 	@echo 'it also installs the packages in scripts/system-packages.sh that are missing.' >&2
-	@$(MAKE) --no-print-directory integration-tests $(if $(filter file,$(origin PYTHON)),VENV=$(IMAGE_VENV))
-
-integration-tests:
 	@$(MAKE) --no-print-directory -j 3 install-dev system-packages lowest
 	@$(MAKE) --no-print-directory -j 2 tools test-lowest
 	$(PYTEST) --dist loadfile --no-loadscope-reorder -m "integration and not soak" --durations 10 $(PYTEST_ARGS)
@@ -159,10 +153,10 @@ endurance: compiled system-packages ## 90 minutes of faults, backups, a rotation
 ##@ Install and build
 
 install: ## create .venv with kvnode and its dependencies
-	@$(INSTALL_VENV)
+	@$(INSTALL) $(VENV)
 
 install-dev: ## also install the development and test dependencies
-	@$(INSTALL_VENV) dev
+	@$(INSTALL) $(VENV) dev
 
 system-packages: ## install the system packages that tests and benchmarks use (needs root)
 	@sh scripts/system-packages.sh

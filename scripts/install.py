@@ -1,13 +1,13 @@
 """Create a virtual environment with kvnode installed, unless it already matches pyproject.toml.
 
-Usage: python3 scripts/install.py [--lowest] [--prefer-optimized] [--image] VENV [EXTRA ...]
+Usage: python3 scripts/install.py [--lowest] [--prefer-optimized] VENV [EXTRA ...]
 
-``--lowest`` installs the lowest allowed version of each direct dependency, on the oldest Python.
-``--prefer-optimized`` bases a new environment on an optimized build of the same Python version, if PATH
-has one. ``--image`` uses the Dockerfile's Python version, if it is present or micromamba can install it.
-The stamp file ``VENV/.installed.json`` records a digest of the requirements and the installed extras, so
-a second run returns immediately. The script uses only the standard library. If it is started with an
-unsupported Python, it re-executes itself with a supported one from PATH.
+``--lowest`` installs the lowest allowed version of each direct dependency. ``--prefer-optimized`` bases a
+new environment on an optimized build of Python, if PATH has one. The stamp file ``VENV/.installed.json``
+records a digest of the requirements and the installed extras, so a second run returns immediately.
+
+The script uses only the standard library. If it is started with another Python than that of
+``.python-version``, it finds that one, or installs it with micromamba, and re-executes itself.
 """
 
 from __future__ import annotations
@@ -21,10 +21,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-SUPPORTED = [(3, 14), (3, 13), (3, 12), (3, 11)]
-"""The Python versions that ``requires-python`` in pyproject.toml allows, in order of preference."""
 ROOT = Path(__file__).resolve().parent.parent
-OPTIONS = ("--lowest", "--prefer-optimized", "--image")
+VERSION = (ROOT / ".python-version").read_text().strip()
+OPTIONS = ("--lowest", "--prefer-optimized")
 IS_OPTIMIZED = """
 import ensurepip, os, sys, sysconfig
 has_headers = os.path.exists(os.path.join(sysconfig.get_path("include"), "Python.h"))
@@ -36,9 +35,6 @@ sys.exit(not (has_headers and is_optimized))
 
 def main(venv: Path, extras: list[str], *, lowest: bool, prefer_optimized: bool) -> None:
     """Install kvnode and ``extras`` into ``venv``, unless the stamp file shows that they are up to date."""
-    if sys.version_info[:2] not in SUPPORTED:
-        python = find_supported_python()
-        os.execv(python, [python, *sys.argv])
     stamp = venv / ".installed.json"
     wanted = digest()
     installed = read_stamp(stamp)
@@ -67,20 +63,6 @@ def main(venv: Path, extras: list[str], *, lowest: bool, prefer_optimized: bool)
     stamp.write_text(json.dumps({"digest": wanted, "extras": extras}))
 
 
-def find_supported_python() -> str:
-    """Return a supported interpreter from PATH, or exit with a message that names the supported range."""
-    names = [f"python{major}.{minor}" for major, minor in SUPPORTED]
-    for name in names:
-        python = shutil.which(name)
-        if python and is_supported(python):
-            return python
-    oldest, newest = (name[len("python") :] for name in (names[-1], names[0]))
-    sys.exit(
-        f"kvnode needs Python {oldest} to {newest}, but {sys.executable} is Python "
-        f"{sys.version.split()[0]}. Install a supported version, or name one: make PYTHON=/path/to/python"
-    )
-
-
 def find_optimized_python() -> str:
     """Return a build of this Python version with profile-guided optimization, or else this interpreter.
 
@@ -95,13 +77,6 @@ def find_optimized_python() -> str:
         if shutil.which(python) and succeeds(str(python), IS_OPTIMIZED):
             return str(python)
     return sys.executable
-
-
-def image_version() -> str:
-    """Return the Python version of the Dockerfile's base image, such as "3.13"."""
-    dockerfile = (ROOT / "Dockerfile").read_text()
-    (version,) = re.findall(r"^ARG BASE_IMAGE=\S*python:(\d+\.\d+)", dockerfile, re.MULTILINE)
-    return version
 
 
 def find_python(version: str) -> str | None:
@@ -130,23 +105,22 @@ def find_python(version: str) -> str | None:
     return usable[0] if usable else None
 
 
-def use_python(version: str, venv: Path, reason: str) -> None:
-    """Restart this script with a Python version, or report that it is unavailable and return."""
-    python = shutil.which(f"{venv}/bin/python{version}") or find_python(version)
+def restart_with_supported_python(venv: Path) -> None:
+    """Re-execute this script with the project's Python version, or exit if that is unavailable."""
+    own = str(venv / "bin" / "python")
+    python = own if is_supported(own) else find_python(VERSION)
     if python is None:
-        sys.stderr.write(
-            f"{reason} Python {version}, which is unavailable here, so the tests use Python "
-            f"{sys.version.split()[0]}. To change that, install python{version} or micromamba.\n"
+        sys.exit(
+            f"kvnode needs Python {VERSION}, but {sys.executable} is Python {sys.version.split()[0]}. "
+            f"Install python{VERSION} or micromamba, or name one: make PYTHON=/path/to/python"
         )
-        return
-    if Path(python).parent != venv / "bin" and (venv / "pyvenv.cfg").exists():
-        shutil.rmtree(venv)  # it has another version
-    os.execv(python, [python, *(word for word in sys.argv if word != "--image")])
+    os.execv(python, [python, *sys.argv])
 
 
 def is_supported(python: str) -> bool:
-    """Whether an interpreter runs, which a version manager's shim may not, and has a supported version."""
-    return succeeds(python, f"import sys; sys.exit(sys.version_info[:2] not in {SUPPORTED})")
+    """Whether an interpreter runs, which a version manager's shim may not, and has the project's version."""
+    program = f"import sys; sys.exit(not sys.version.startswith('{VERSION}.'))"
+    return bool(shutil.which(python)) and succeeds(python, program)
 
 
 def succeeds(python: str, program: str) -> bool:
@@ -158,7 +132,7 @@ def digest() -> str:
     """Return a hash of the Python version and of the pyproject.toml sections that affect the
     installation.
     """
-    import tomllib  # not at the top: an older Python must get as far as find_supported_python
+    import tomllib  # not at the top: an older Python must get as far as restarting
 
     document = tomllib.loads((ROOT / "pyproject.toml").read_text())
     declared = {name: document[name] for name in ("build-system", "project")}
@@ -190,8 +164,7 @@ def make_venv(venv: Path, base: str) -> None:
     """Create the environment from ``base``, unless one exists with a supported Python and a working pip."""
     python = venv / "bin" / "python"
     if (
-        python.exists()
-        and is_supported(str(python))
+        is_supported(str(python))
         and subprocess.run(
             [str(python), "-m", "pip", "--version"], check=False, capture_output=True
         ).returncode
@@ -222,12 +195,8 @@ def run(command: list[str]) -> None:
 if __name__ == "__main__":
     words = [word for word in sys.argv[1:] if word not in OPTIONS]
     target = (ROOT / words[0]).absolute()
-    if "--image" in sys.argv:
-        use_python(image_version(), target, "The image runs")
-    elif "--lowest" in sys.argv and sys.version_info[:2] != min(SUPPORTED):
-        use_python(
-            ".".join(map(str, min(SUPPORTED))), target, "The lowest versions have wheels for"
-        )
+    if not sys.version.startswith(f"{VERSION}."):
+        restart_with_supported_python(target)
     main(
         target,
         words[1:],

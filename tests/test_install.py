@@ -1,4 +1,4 @@
-"""``scripts/install.py`` picks a supported Python, or says which versions are supported."""
+"""``scripts/install.py`` picks the supported Python, or says which version that is."""
 
 import importlib.util
 import sys
@@ -19,25 +19,12 @@ def install():
     return module
 
 
-def test_supported_versions_match_the_package_metadata(install):
+def test_every_file_names_the_same_python_version(install):
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     allowed = SpecifierSet(project["requires-python"])
-    assert sorted(install.SUPPORTED) == [(3, n) for n in range(30) if f"3.{n}" in allowed]
-
-
-def test_interpreter_that_does_not_run_is_skipped(install, tmp_path, monkeypatch):
-    shim = tmp_path / "python3.14"
-    shim.write_text("#!/bin/sh\nexit 127\n")
-    shim.chmod(0o755)
-    (tmp_path / "python3.11").symlink_to(sys.executable)
-    monkeypatch.setenv("PATH", str(tmp_path))
-    assert install.find_supported_python() == str(tmp_path / "python3.11")
-
-
-def test_error_names_the_supported_range(install, tmp_path, monkeypatch):
-    monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(SystemExit, match=r"needs Python 3\.11 to 3\.14"):
-        install.find_supported_python()
+    assert [f"3.{n}" for n in range(30) if f"3.{n}" in allowed] == [install.VERSION]
+    for file in ("Dockerfile", ".github/workflows/ci.yaml", ".github/workflows/release-check.yaml"):
+        assert f"python:{install.VERSION}-" in (ROOT / file).read_text()
 
 
 @pytest.mark.parametrize(("code", "is_chosen"), [(0, True), (1, False)])
@@ -65,18 +52,12 @@ def program(path: Path, script: str) -> str:
 
 @pytest.fixture
 def machine(install, tmp_path, monkeypatch):
-    """A checkout whose image runs Python 3.99, on a machine without programs."""
-    (tmp_path / "Dockerfile").write_text("ARG BASE_IMAGE=docker.io/library/python:3.99-slim\n")
+    """A checkout that needs Python 3.99, on a machine without programs."""
+    monkeypatch.setattr(install, "VERSION", "3.99")
     monkeypatch.setattr(install, "ROOT", tmp_path)
     monkeypatch.setenv("PATH", str(tmp_path / "bin"))
     monkeypatch.setenv("PYENV_ROOT", str(tmp_path / "pyenv"))
     return tmp_path
-
-
-def test_image_version_is_supported_and_tested_by_the_workflow(install):
-    version = install.image_version()
-    assert tuple(map(int, version.split("."))) in install.SUPPORTED
-    assert f'"{version}"' in (ROOT / ".github/workflows/ci.yaml").read_text()
 
 
 def test_best_build_of_a_version_is_chosen(install, machine):
@@ -92,22 +73,17 @@ def test_best_build_of_a_version_is_chosen(install, machine):
     assert install.find_python("3.99") == optimized
 
 
-def test_unavailable_image_version_is_reported(install, machine, capsys):
-    program(machine / "venv/pyvenv.cfg", "")
-    install.use_python(install.image_version(), machine / "venv", "The image runs")
-    assert "The image runs Python 3.99, which is unavailable" in capsys.readouterr().err
-    assert (machine / "venv").exists()
+def test_missing_version_is_named(install, machine):
+    program(machine / "bin/python3.99", "exit 127")  # a shim
+    with pytest.raises(SystemExit, match=r"needs Python 3\.99"):
+        install.restart_with_supported_python(machine / "venv")
 
 
-@pytest.mark.parametrize(("version", "is_kept"), [("3.99", True), ("3.11", False)])
-def test_only_an_environment_of_another_version_is_replaced(
-    install, machine, monkeypatch, version, is_kept
-):
+@pytest.mark.parametrize("is_supported", [True, False])
+def test_environment_is_used_only_if_it_has_the_version(install, machine, monkeypatch, is_supported):
     started = []
     monkeypatch.setattr(install.os, "execv", lambda python, _: started.append(python))
     base = program(machine / "bin/python3.99", "exit 0")
-    own = program(machine / f"venv/bin/python{version}", "exit 0")
-    (machine / "venv/pyvenv.cfg").touch()
-    install.use_python(install.image_version(), machine / "venv", "The image runs")
-    assert started == [own if is_kept else base]
-    assert (machine / "venv").exists() == is_kept
+    own = program(machine / "venv/bin/python", f"exit {int(not is_supported)}")
+    install.restart_with_supported_python(machine / "venv")
+    assert started == [own if is_supported else base]

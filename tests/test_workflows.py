@@ -9,7 +9,7 @@ from tests.support.procedures import ROOT
 
 
 @pytest.mark.parametrize(("workflow", "job"), [("ci", "test"), ("release-check", "part")])
-def test_job_has_a_node_js_that_runs_the_oidc_provider(workflow: str, job: str) -> None:
+def test_job_has_the_required_node_js(workflow: str, job: str) -> None:
     jobs = yaml.safe_load((ROOT / f".github/workflows/{workflow}.yaml").read_text())["jobs"]
     (setup,) = (step for step in jobs[job]["steps"] if "/setup-node@" in step.get("uses", ""))
-    assert setup["with"]["node-version"] >= 22
+    assert setup["with"]["node-version"] >= 26

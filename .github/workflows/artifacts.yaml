@@ -23,21 +23,18 @@ jobs:
     needs: version
     runs-on: ubuntu-latest
     timeout-minutes: 40
-    strategy:
-      matrix:
-        python: [cp311, cp312, cp313, cp314]
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
       - run: pipx run --spec 'cibuildwheel>=3.2,<4' cibuildwheel --output-dir dist
         env:
-          CIBW_BUILD: ${{ matrix.python }}-manylinux_x86_64
+          CIBW_BUILD: cp314-manylinux_x86_64
           CIBW_ENVIRONMENT: HATCH_BUILD_HOOKS_ENABLE=true
           CIBW_TEST_COMMAND: cd {project} && python -m scripts.release_check.installation
       - uses: actions/upload-artifact@v4
         with:
-          name: wheel-${{ matrix.python }}
+          name: wheel
           path: dist/*.whl
           if-no-files-found: error
 

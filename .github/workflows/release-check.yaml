@@ -34,7 +34,7 @@ jobs:
         part: ${{ fromJSON(needs.list.outputs.parts) }}
     # The tests use Debian 12's packages, and create network and mount namespaces.
     container:
-      image: python:3.13-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init
       volumes: ["/lib/modules:/lib/modules:ro"]
     steps:
@@ -43,14 +43,13 @@ jobs:
           fetch-depth: 0 # pip clones the checkout to install from a git URL
           persist-credentials: false
       - run: git config --global --add safe.directory '*'
-      - run: apt-get update && apt-get install --yes python3.11-venv kmod
-      # The tests' OIDC provider crashes on Debian 12's Node.js 18.
+      - run: apt-get update && apt-get install --yes kmod
       - uses: actions/setup-node@v4
         with:
-          node-version: 22
+          node-version: 26
       # kube-proxy needs it, and the runner does not load it.
       - run: modprobe br_netfilter
-      # Kubernetes, the ecosystem's programs and the other Python versions come from conda-forge.
+      # Kubernetes and the ecosystem's programs come from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

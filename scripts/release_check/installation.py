@@ -16,20 +16,17 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-from scripts.install import ROOT, find_python
+from scripts.install import ROOT
 from tests.support.ports import free_ports
 
 SOURCES: Final = ("git-url", "wheel", "compiled-wheel")
 
 
-def install(version: str, source: str, folder: Path) -> Path:
-    """Create an environment with a Python version in a folder, and return its ``kvnode`` command."""
-    python = find_python(version)
-    if python is None:
-        sys.exit(f"Python {version} is unavailable; install it, or micromamba")
+def install(source: str, folder: Path) -> Path:
+    """Create an environment in a folder, and return its ``kvnode`` command."""
     commit = run(ROOT, "git", "rev-parse", "HEAD").strip()
-    url = f"git+file://localhost{quote(str(ROOT))}@{commit}"  # Python 3.11's pip requires the host
-    run(folder, python, "-m", "venv", "venv")
+    url = f"git+file://localhost{quote(str(ROOT))}@{commit}"
+    run(folder, sys.executable, "-m", "venv", "venv")
     pip = folder / "venv/bin/pip"
     if source != "git-url":
         hooks = f"HATCH_BUILD_HOOKS_ENABLE={str(source == 'compiled-wheel').lower()}"
@@ -72,15 +69,13 @@ def run(folder: Path, *command: str | Path) -> str:
 def main() -> None:
     """Exit with an error unless the installation works."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("version", nargs="?", help="a Python version, such as 3.13")
-    parser.add_argument("source", nargs="?", choices=SOURCES, default="compiled-wheel")
+    parser.add_argument("source", nargs="?", choices=SOURCES)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        kvnode = install(options.version, options.source, folder) if options.version else "kvnode"
+        kvnode = install(options.source, folder) if options.source else "kvnode"
         build = json.loads(run(folder, kvnode, "version", "--output=json"))
-        assert not options.version or f" {options.version}." in build["python"], build
-        assert build["compiled"] == (options.source == "compiled-wheel"), build
+        assert build["compiled"] == (options.source in (None, "compiled-wheel")), build
         try_node(kvnode, folder)
     sys.stdout.write(f"works: {build}\n")
 

@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
-from scripts.install import SUPPORTED
 from tests import soak_files
 
 Command = Sequence[str]
@@ -76,11 +75,7 @@ def _kubernetes(_seed: int) -> Steps:
 
 def _installations(sources: Sequence[str], _seed: int) -> Steps:
     command = [PYTHON, "-m", "scripts.release_check.installation"]
-    return {
-        f"{source} on {major}.{minor}": [*command, f"{major}.{minor}", source]
-        for major, minor in sorted(SUPPORTED)
-        for source in sources
-    }
+    return {source: [*command, source] for source in sources}
 
 
 def _gate_installations(seed: int) -> Steps:

@@ -27,8 +27,8 @@ from tests.support.deployment.charts import ROOT, Object, environment, expanded,
 from tests.support.waiting import HANG_S, block_until
 
 STORE = ROOT / ".cache" / "podman"
-BASE = ROOT / ".cache" / "tools" / "base-trixie.tar"
-BASE_NAME = "docker.io/library/python:3.13-slim"
+BASE = ROOT / ".cache" / "tools" / "base-forky.tar"
+BASE_NAME = "docker.io/library/python:3.14-slim"
 IMAGE = "localhost/kvnode:test"
 CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")
 NEEDED = ("podman", "runc", "ip", "unshare", "nsenter", "setpriv", "dnsmasq", "curl")
@@ -135,7 +135,7 @@ def _build_image(compiled: bool) -> None:
         context.mkdir(exist_ok=True)
         (context / "Dockerfile").write_text(
             f"FROM {BASE_NAME}\n"
-            "RUN apt-get update && apt-get install --yes --no-install-recommends python3-dev\n"
+            "RUN apt-get update && apt-get install --yes --no-install-recommends python3.14-dev\n"
         )
         podman(*build, "--tag", base, str(context), timeout_s=600)
         argument = f"BASE_IMAGE={base}"
@@ -159,7 +159,8 @@ def _make_base() -> None:
     part = BASE.with_suffix(".part.tar")
     done = subprocess.run(
         [str(tool("mmdebstrap")), "--quiet", "--variant=apt", "--aptopt=Acquire::Languages \"none\"",
-         "--include=python3,python3-venv,python3-pip,ca-certificates", "trixie", str(part)],
+         "--include=python3.14-venv,ca-certificates",
+         '--customize-hook=ln -s /usr/bin/python3.14 "$1/usr/local/bin/python3"', "forky", str(part)],
         env=dict(os.environ) | {"PATH": _PATH}, capture_output=True, text=True, check=False, timeout=600,
     )  # fmt: skip
     if done.returncode:

@@ -102,7 +102,7 @@ def chart(tmp_path: Path) -> Iterator[Cluster]:
 def test_image_is_small_and_does_not_run_as_root() -> None:
     sizes = [
         int(podman("image", "inspect", "--format", "{{.Size}}", name).stdout)
-        for name in (IMAGE, "docker.io/library/python:3.13-slim")
+        for name in (IMAGE, "docker.io/library/python:3.14-slim")
     ]
     assert sizes[0] - sizes[1] < 120 << 20
     done = podman("run", "--rm", "--network", "none", "--entrypoint", "id", IMAGE, "-u")
