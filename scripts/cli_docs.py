@@ -138,7 +138,7 @@ def _section(
 
 def _parameters(command: Any, only: Container[str] | None = None) -> Iterator[_Parameter]:
     """Yield a command's visible parameters except ``--output``, or only those with the given names."""
-    # On Python 3.14, typer's wrapper does not copy annotations that were assigned.
+    # Typer's wrapper does not copy annotations that were assigned.
     hints = get_type_hints(getattr(command.callback, "__wrapped__", command.callback))
     for param in command.params:
         if not param.hidden and "--output" not in param.opts and (not only or param.name in only):

@@ -39,7 +39,6 @@ def main(folder: Path, *, quick: bool) -> None:
 def without_optimizations(archive: Path) -> Path:
     """Unpack a source distribution, make it compile with ``-O0``, and return its directory."""
     with tarfile.open(archive) as opened:
-        opened.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
         opened.extractall(archive.parent)
     (settings,) = archive.parent.glob("*/pyproject.toml")
     settings.write_text(re.sub(r'opt_level = "\d"', 'opt_level = "0"', settings.read_text()))

@@ -87,8 +87,6 @@ def _fetch_py_consul() -> None:
         )  # fmt: skip
         (archive,) = Path(folder).glob("*.tar.gz")
         with tarfile.open(archive) as package:
-            # Extraction filters need Python 3.11.4. pip has verified the archive's hash.
-            package.extraction_filter = getattr(tarfile, "data_filter", None)
             package.extractall(folder)
         (Path(folder) / PY_CONSUL_TESTS.name).rename(PY_CONSUL_TESTS)
 

@@ -26,9 +26,8 @@ def versions() -> list[str]:
 
 
 def extract(archive: Path, target: Path) -> None:
-    """Unpack an archive from this repository. Extraction filters need Python 3.11.4."""
+    """Unpack an archive from this repository."""
     with tarfile.open(archive) as opened:
-        opened.extraction_filter = getattr(tarfile, "data_filter", None)
         opened.extractall(target)
 
 

@@ -225,7 +225,6 @@ class _BatchWriter:
                 for _ in range(workers):
                     group.create_task(work())
         except ExceptionGroup as failed:
-            # Not ``except*``: before Python 3.11.4, an error raised there is wrapped in a new group.
             raise failed.exceptions[0] from None
 
     async def _write(self, batch: list[Item]) -> None:

@@ -52,7 +52,7 @@ def start_thread(function: Callable[[], object]) -> None:
 
 @atexit.register
 def _await_starting_threads() -> None:
-    """Wait for new threads, because Python 3.11 can crash if one begins after the interpreter has exited."""
+    """Wait for new threads, because one that begins after the interpreter has exited can crash it."""
     deadline = time.monotonic() + _EXIT_WAIT_S
     while os.getpid() in _STARTING.values() and time.monotonic() < deadline:
         time.sleep(0.001)

@@ -239,5 +239,5 @@ def _ca_not_after(files: TlsFiles, trusting: ssl.SSLContext) -> float:
 
 def _verified_chain(server: ssl.SSLContext, client: ssl.SSLContext) -> list[Certificate]:
     connection: Any = _handshake(server, client)
-    # The public method needs Python 3.13, and returns the certificates without their dates.
+    # The public method returns the certificates without their dates.
     return [each.get_info() for each in connection._sslobj.get_verified_chain()]

@@ -1,12 +1,10 @@
 """Creates every ``ssl.SSLContext`` in kvnode, so that all of them verify certificates in the same way.
 
-On every Python version, kvnode accepts the certificates that Go programs (kubectl, Consul, Prometheus)
-accept:
+kvnode accepts the certificates that Go programs (kubectl, Consul, Prometheus) accept:
 
-- Every certificate in the CA file is trusted, even an intermediate without its root. Before 3.13,
-  Python requires the root by default.
+- Every certificate in the CA file is trusted, even an intermediate without its root.
 - Key identifiers and key usage may be missing, as in certificates from ``openssl req -x509`` and some
-  Kubernetes providers. Since 3.13, Python rejects these by default (``VERIFY_X509_STRICT``).
+  Kubernetes providers. Python rejects these by default (``VERIFY_X509_STRICT``).
 
 The chain, validity dates and host names are always verified.
 """

@@ -39,7 +39,7 @@ def authority(
         not_valid_after=now.replace(tzinfo=None) + datetime.timedelta(days=days),
     )
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-    # Python 3.13's clients reject a CA without a key usage.
+    # Python's clients reject a CA without a key usage.
     template = x509.load_pem_x509_certificate(make_ca().cert)
     usage = template.extensions.get_extension_for_class(x509.KeyUsage).value
     builder = builder.add_extension(usage, critical=True)

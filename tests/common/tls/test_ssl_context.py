@@ -23,22 +23,7 @@ from kvnode.server.core.store.encoding.catalog import PASSING, Check, CheckDefin
 from kvnode.server.replication.kubernetes import ApiServer
 from tests.support.deployment.api_server import ApiServer as StandIn
 
-pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("python_313")]  # they run openssl
-
-
-@pytest.fixture(params=["as it is", "as from 3.13 on"])
-def python_313(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also run with the strict defaults that ``create_default_context`` has since Python 3.13."""
-    if request.param == "as it is":
-        return
-    original = ssl.create_default_context
-
-    def strict(*args: object, **settings: object) -> ssl.SSLContext:
-        context = original(*args, **settings)  # type: ignore[arg-type]
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | ssl.VERIFY_X509_STRICT
-        return context
-
-    monkeypatch.setattr(ssl, "create_default_context", strict)
+pytestmark = pytest.mark.integration  # they run openssl
 
 
 class CertificateFiles(NamedTuple):

@@ -83,7 +83,7 @@ isolate() {
 }
 
 start_control_plane() {
-    # Python 3.13 rejects a CA without a key usage.
+    # Python rejects a CA without a key usage.
     openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout ca.key -out ca.crt \
         -addext keyUsage=critical,digitalSignature,keyCertSign 2>/dev/null
     openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api -keyout api.key -out api.crt -CA ca.crt -CAkey ca.key \

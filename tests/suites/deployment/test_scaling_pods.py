@@ -75,7 +75,7 @@ async def test_pod_that_is_scaled_away_fails_no_request(tmp_path: Path) -> None:
 
 
 async def test_scale_down_works_when_the_cluster_ca_lacks_key_usage(tmp_path: Path) -> None:
-    """Python 3.13 and later reject such a CA by default, although kubectl accepts it."""
+    """Python rejects such a CA by default, although kubectl accepts it."""
     (tmp_path / "sitecustomize.py").write_text(STRICT)
     async with statefulset(tmp_path, 3) as pods:
         pods.environment["PYTHONPATH"] = str(tmp_path)

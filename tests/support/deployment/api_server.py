@@ -45,7 +45,7 @@ def certificates(folder: Path, names: Sequence[str]) -> tuple[Path, Path, Path]:
     """Create a CA and a server certificate, and return the paths of the CA, certificate and key.
 
     The CA has no key usage extension, as with plain ``openssl`` and some Kubernetes providers. Python
-    3.13 and later reject such a CA by default, but kubectl accepts it.
+    rejects such a CA by default, but kubectl accepts it.
     """
     folder.mkdir(parents=True, exist_ok=True)
     issuer = authority.make_ca("kubernetes")

@@ -135,7 +135,6 @@ async def _first_success(
 
 async def _exchange_datagram(address: Address) -> None:
     family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-    # Use a plain socket, because asyncio's transports drop empty datagrams before Python 3.13.
     with socket.socket(family, socket.SOCK_DGRAM) as udp:
         udp.setblocking(False)
         udp.connect(address)

@@ -10,10 +10,10 @@ sleeps on the loop's CPU clock, so an idle node rarely wakes it. (asyncio's ``sl
 only in debug mode, sees single callbacks, and reads the clock twice for each.)
 
 To find out what a stalled loop is doing, the thread triggers a signal handler that records the stack.
-It must not read that stack itself, because in Python 3.11 ``sys._current_frames`` can crash
-(python/cpython#111363) or deadlock (#106883) a busy process. Compiled functions have no frames, so only
-interpreted ones are named. After C code that held the GIL, the sample can come too late if another thread
-takes the GIL first. The stall is then counted, but its functions are unknown.
+It must not read that stack itself, because ``sys._current_frames`` has crashed
+(python/cpython#111363) and deadlocked (#106883) busy processes. Compiled functions have no frames, so
+only interpreted ones are named. After C code that held the GIL, the sample can come too late if another
+thread takes the GIL first. The stall is then counted, but its functions are unknown.
 """
 
 from __future__ import annotations

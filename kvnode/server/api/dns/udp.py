@@ -20,8 +20,6 @@ Send = Callable[[bytes], None]
 _Control = tuple[int, int, bytes]
 """A control message: its level, type and data."""
 
-_IP_PKTINFO: Final[int] = getattr(socket, "IP_PKTINFO", 26 if sys.platform == "darwin" else 8)
-"""Python has this constant since version 3.12."""
 _DATAGRAM_BYTES_MAX: Final = 65_535
 _CONTROL_BYTES: Final = socket.CMSG_SPACE(20)
 _ANY_INTERFACE: Final = bytes(4)
@@ -39,7 +37,7 @@ class UdpListener:
         self._budget = budget
         self._loop = asyncio.get_running_loop()
         if sock.getsockname()[0] == "0.0.0.0":
-            sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_PKTINFO, 1)
         elif sock.getsockname()[0] == "::":
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
         self._loop.add_reader(sock.fileno(), self._read)
