@@ -76,7 +76,7 @@ def _output(*argv: str) -> str:
         done = subprocess.run(
             argv, capture_output=True, text=True, timeout=10, cwd=ROOT, check=False
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return "unknown"
     lines = (done.stdout or done.stderr).strip().splitlines()
     return lines[0] if lines else "unknown"

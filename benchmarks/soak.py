@@ -112,7 +112,7 @@ class Observer:
         self._timer = asyncio.get_running_loop().call_later(_SAMPLE_S, self._sample)
         try:
             usage = [resources(self._hosting, server) for server in SERVERS]
-        except (OSError, KeyError):  # a server is down, so the next sample covers more time
+        except OSError, KeyError:  # a server is down, so the next sample covers more time
             return
         values = {name: [each[name] for each in usage] for name in usage[0]}
         if self._latencies_s:

@@ -87,7 +87,7 @@ async def _time_request(http: aiohttp.ClientSession, cluster: Cluster, number: i
     try:
         async with asyncio.timeout(_TIMEOUT_S), http.request(method, url, data=body) as response:
             await response.read()
-    except (aiohttp.ClientError, TimeoutError):
+    except aiohttp.ClientError, TimeoutError:
         return _TIMEOUT_S
     return time.perf_counter() - began if response.status == 200 else _TIMEOUT_S
 

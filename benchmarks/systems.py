@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from benchmarks import loads
 from benchmarks.grpc_client import protobuf, run_grpc
@@ -39,7 +39,6 @@ START_TIMEOUT_S = 60.0
 SEED_TIMEOUT_S = 300.0
 _CONSUL_CONNECTIONS = 2500
 """Consul's default of 200 per client address is too low for the watchers."""
-ClusterT = TypeVar("ClusterT", bound="Cluster")
 LoadGenerator = Callable[..., Throughput]
 """Applies a load. It takes the keyword arguments of `run_wrk`."""
 
@@ -62,7 +61,9 @@ def executable(name: str) -> str:
 
 
 @contextmanager
-def running(make: Callable[[Path], ClusterT], data_dir: Path) -> Iterator[ClusterT]:
+def running[ClusterT: Cluster](
+    make: Callable[[Path], ClusterT], data_dir: Path
+) -> Iterator[ClusterT]:
     """Run a cluster in a new subdirectory of ``data_dir``. On exit, stop it and delete the subdirectory."""
     data_dir.mkdir(parents=True, exist_ok=True)
     directory = Path(tempfile.mkdtemp(dir=data_dir))
@@ -293,7 +294,7 @@ def _first_match(argv: Sequence[str], pattern: str) -> str | None:
         done = subprocess.run(
             argv, capture_output=True, text=True, timeout=20, cwd=ROOT, check=False
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None
     found = re.search(pattern, done.stdout + done.stderr)
     return " ".join(found.groups()) if found else None

@@ -125,7 +125,9 @@ def _assess(recording: Recording, quantity: Quantity) -> Verdict:
     before, after = median(middle), median(last)
     if after > before * (1 + quantity.tolerance):
         outcome = Outcome.GROWS
-    elif quantity.is_reset_by_restart and all(map(ne, samples[0].boots, samples[-1].boots)):
+    elif quantity.is_reset_by_restart and all(
+        map(ne, samples[0].boots, samples[-1].boots, strict=False)
+    ):
         outcome = Outcome.RESTARTED
     else:
         outcome = Outcome.LEVEL

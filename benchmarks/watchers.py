@@ -35,7 +35,7 @@ def raise_file_limit() -> None:
     for wanted in (CONNECTIONS_MAX, hard):
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, max(wanted, hard)))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         return
 

@@ -15,7 +15,7 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, TypeVar
 
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.concurrency import callbacks, runtime
@@ -29,7 +29,7 @@ _PAUSE_S: Final = 1.0
 _STOP_WARNING_S: Final = 10.0
 
 
-class Replicated(Generic[T]):
+class Replicated[T]:
     """A JSON value that is stored in one key."""
 
     def __init__(self, client: KvnodeClient, name: str, default: T) -> None:
@@ -96,7 +96,7 @@ class ReplicatedList(Replicated[list[T]]):
         return taken[-1]
 
 
-class ReplicatedDict(Generic[T]):
+class ReplicatedDict[T]:
     """A dictionary that stores each entry in its own key under ``<name>/``."""
 
     def __init__(self, client: KvnodeClient, name: str) -> None:

@@ -80,7 +80,9 @@ def test_missing_version_is_named(install, machine):
 
 
 @pytest.mark.parametrize("is_supported", [True, False])
-def test_environment_is_used_only_if_it_has_the_version(install, machine, monkeypatch, is_supported):
+def test_environment_is_used_only_if_it_has_the_version(
+    install, machine, monkeypatch, is_supported
+):
     started = []
     monkeypatch.setattr(install.os, "execv", lambda python, _: started.append(python))
     base = program(machine / "bin/python3.99", "exit 0")

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Final, TypeVar
-
-T = TypeVar("T")
-R = TypeVar("R")
+from typing import Final
 
 CONCURRENCY: Final = 16
 
 
-async def map_concurrently(call: Callable[[T], Awaitable[R]], items: Iterable[T]) -> list[R]:
+async def map_concurrently[T, R](call: Callable[[T], Awaitable[R]], items: Iterable[T]) -> list[R]:
     """Return the result of ``call`` for each item, in order.
 
     After an error, no further call starts. The running ones finish, so that their outcome is known, and then

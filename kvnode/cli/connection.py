@@ -122,7 +122,7 @@ async def list_if_available(kv: KvnodeClient, path: str) -> list[Any] | None:
     """Return the JSON array at a path, or None if a single attempt to read it fails."""
     try:
         return list((await kv.requester.request("GET", path, safe=True, retry=False)).json())
-    except (KvnodeError, ValueError):
+    except KvnodeError, ValueError:
         return None
 
 

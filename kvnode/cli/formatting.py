@@ -28,7 +28,7 @@ def table(headers: Sequence[str], rows: Iterable[Iterable[object]]) -> bytes:
     """Return aligned columns. Cells are never truncated, so they can be copied from a narrow terminal."""
     lines = [list(headers), *([one_line(str(cell)) for cell in row] for row in rows)]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-    shown = (map(str.ljust, line, widths) for line in lines)
+    shown = (map(str.ljust, line, widths, strict=True) for line in lines)
     return "".join(_GAP.join(line).rstrip() + "\n" for line in shown).encode()
 
 

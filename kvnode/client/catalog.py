@@ -103,7 +103,7 @@ class Catalog:
         passing: bool = True,
         where: str = "",
         consistency: Consistency = "default",
-    ) -> AsyncGenerator[tuple[ServiceInstance, ...], None]:
+    ) -> AsyncGenerator[tuple[ServiceInstance, ...]]:
         """Yield the result of ``instances`` now and whenever it changes. Outages are retried."""
         return watch(
             lambda index: self.read_instances(

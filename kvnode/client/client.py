@@ -301,7 +301,7 @@ class KvnodeClient(Snapshots, Keys, Undo, Catalog, Acl):
             on_lost=on_lost, start_disconnected=start_disconnected,
         )  # fmt: skip
 
-    def watch_election(self, name: str) -> AsyncGenerator[str, None]:
+    def watch_election(self, name: str) -> AsyncGenerator[str]:
         """Yield the current leader of an election, and then each new one. An empty string means no
         leader.
         """

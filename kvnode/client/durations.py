@@ -5,14 +5,13 @@ from __future__ import annotations
 import math
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from typing import TypeAlias
 
 from kvnode.common.text.decoding import parse_duration_s
 from kvnode.errors import BadRequest
 
-Duration: TypeAlias = float | timedelta | str
+type Duration = float | timedelta | str
 """A number of seconds, a ``timedelta``, or a string such as ``10s`` or ``1m30s``."""
-Moment: TypeAlias = int | datetime | timedelta
+type Moment = int | datetime | timedelta
 """An index, a time, or the time that has passed since. A time without a zone is local."""
 
 

@@ -179,7 +179,7 @@ class ChangeFeed:
 
     # -- the loop -----------------------------------------------------------------------------------
 
-    async def _run(self) -> AsyncGenerator[Change | None, None]:
+    async def _run(self) -> AsyncGenerator[Change | None]:
         connections = None
         while True:
             try:
@@ -194,9 +194,7 @@ class ChangeFeed:
             self.reconnects += 1
             await runtime.sleep(self._backoff.next())
 
-    async def _follow(
-        self, connections: HttpTransport, base: URL
-    ) -> AsyncGenerator[Change | None, None]:
+    async def _follow(self, connections: HttpTransport, base: URL) -> AsyncGenerator[Change | None]:
         """Yield the changes of one connection, and raise ``NotNow`` with the reason when it ends."""
         url = route_url(base, self._path, self._query)
         request = Outgoing(

@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncContextDecorator, suppress
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self, TypeVar
 
 from kvnode.client.concurrency import runtime
 from kvnode.client.concurrency.background import Cleanups, ThreadJob, Work
@@ -63,7 +63,7 @@ class Startable:
                 self._is_started = False
 
 
-class Holder(Generic[S]):
+class Holder[S: Session]:
     """Tracks the acquisitions of a lock or session by the task or thread that made each."""
 
     def __init__(

@@ -18,7 +18,7 @@ from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from kvnode.client.concurrency import background, callbacks, runtime
 from kvnode.client.concurrency.runtime import LOG
@@ -108,9 +108,6 @@ class Lock(Session):
         """
 
 
-S = TypeVar("S", bound=Session)
-
-
 @dataclass(frozen=True, slots=True)
 class HoldOptions:
     """How a lock or session is held. The defaults suit an application; ``kvnode lock`` has its own."""
@@ -140,7 +137,7 @@ class HoldOptions:
         return background.start_isolated(work) if self.is_isolated else background.TaskJob(work)
 
 
-class Holding(Generic[S]):
+class Holding[S: Session]:
     """Keeps a session or lock from its acquisition to its release, and reports its loss."""
 
     def __init__(self, value: S, lease: Lease, held: Held | None, options: HoldOptions) -> None:
@@ -380,7 +377,7 @@ async def _wait_for_lock(lease: Lease, held: Held, deadline: float, options: Hol
                 await lease.begin(deadline + ATTEMPT_S)
             try:
                 is_acquired = await held.acquire(min(lease.ttl_s / 3, deadline - time.monotonic()))
-            except (BadRequest, RemoteProtocolError):  # also the result of a session that has ended
+            except BadRequest, RemoteProtocolError:  # also the result of a session that has ended
                 if await lease.refresh(force=True):
                     raise
             else:
@@ -397,7 +394,7 @@ async def _wait_for_lock(lease: Lease, held: Held, deadline: float, options: Hol
             await runtime.sleep(min(LOCK_DELAY_PAUSE_S, deadline - time.monotonic()))
 
 
-def follow_holder(client: Keys, name: str) -> AsyncGenerator[str, None]:
+def follow_holder(client: Keys, name: str) -> AsyncGenerator[str]:
     """Yield the value of a lock's holder, now and whenever it changes, or "" while the lock is free."""
 
     async def read_holder(index: int | None) -> Answer[Any]:

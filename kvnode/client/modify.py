@@ -8,15 +8,13 @@ from __future__ import annotations
 import asyncio
 import copy
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 from weakref import WeakValueDictionary
 
 from kvnode.client.client import KvnodeClient
 from kvnode.client.results import KVPair
 from kvnode.common.net.backoff import Backoff
 from kvnode.errors import NotNow
-
-T = TypeVar("T")
 
 
 class _ModifyQueue(asyncio.Lock):
@@ -27,7 +25,7 @@ class _ModifyQueue(asyncio.Lock):
 _QUEUES: Final = WeakValueDictionary[tuple[object, ...], _ModifyQueue]()
 
 
-async def modify_key(
+async def modify_key[T](
     client: KvnodeClient, key: str, compute: Callable[[KVPair | None], tuple[bytes | str, T]]
 ) -> T:
     """Atomically store the first item of ``compute(current)``, and return the second.

@@ -15,7 +15,6 @@ import re
 import unicodedata
 from collections.abc import Mapping
 from http import HTTPStatus
-from typing import TypeVar
 from urllib.parse import unquote
 
 from yarl import URL
@@ -24,8 +23,6 @@ from kvnode.client.results import Answer
 from kvnode.client.routes import Reply, display_url
 from kvnode.common.net.error_texts import names_missing_object, reason_of_response
 from kvnode.errors import Reason
-
-T = TypeVar("T")
 
 _TITLE = re.compile(r"<(title|h1)[^>]*>(.*?)</\1", re.IGNORECASE | re.DOTALL)
 _TEXT_BYTES_MAX = 2000
@@ -115,7 +112,7 @@ def number_in(headers: Mapping[str, str], name: str) -> int:
     return int(text) if text.isascii() and text.isdigit() else 0
 
 
-def with_metadata(value: T, headers: Mapping[str, str]) -> Answer[T]:
+def with_metadata[T](value: T, headers: Mapping[str, str]) -> Answer[T]:
     """Return the result of a read with the metadata from the response's headers."""
     return Answer(
         value=value,

@@ -310,7 +310,7 @@ class RegistrationRequests:
             async with runtime.timeout(limit_s):
                 reply = await self._request("GET", path, query=query, is_urgent=current is None)
             instances = parse_instances(reply.body)
-        except (KvnodeError, Expired):  # the search is best effort, and leaves the set unchanged
+        except KvnodeError, Expired:  # the search is best effort, and leaves the set unchanged
             return False
         own, foreign = set[str](), set[str]()
         for instance in instances:

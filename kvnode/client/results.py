@@ -13,11 +13,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from kvnode.errors import Compacted, RemoteProtocolError, TransactionFailed
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,7 +48,7 @@ class KVPair:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Answer(Generic[T]):
+class Answer[T]:
     """The result of a read, with the metadata of the response."""
 
     value: T
@@ -64,7 +62,7 @@ class Answer(Generic[T]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Page(Generic[T]):
+class Page[T]:
     """One page of a listing."""
 
     items: tuple[T, ...]
@@ -185,7 +183,7 @@ def expecting(wanted: str, content: bytes | str, *, is_shown: bool = True) -> It
     """Turn any parse error into a ``RemoteProtocolError`` that names the ``wanted`` content."""
     try:
         yield
-    except (KeyError, TypeError, ValueError, AttributeError):
+    except KeyError, TypeError, ValueError, AttributeError:
         found = repr(content[:200]) if is_shown else f"{len(content)} bytes of other data"
         raise RemoteProtocolError(f"expected {wanted}, got {found}") from None
 

@@ -114,7 +114,7 @@ class Snapshots:
                 )
             await self.requester.require_kvnode("a migration")
 
-        async def pieces() -> AsyncGenerator[bytes, None]:
+        async def pieces() -> AsyncGenerator[bytes]:
             archive.seek(0)
             while data := await runtime.read_file(lambda: archive.read(PIECE_BYTES)):
                 yield data

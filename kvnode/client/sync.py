@@ -11,7 +11,7 @@ import threading
 import weakref
 from collections.abc import Callable, Coroutine
 from functools import partial, wraps
-from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
+from typing import Any, Concatenate, Protocol, Self, TypeVar
 
 from kvnode.client.catalog_results import ServiceInstance
 from kvnode.client.client import KvnodeClient
@@ -31,20 +31,19 @@ from kvnode.client.sync_handles import (
 from kvnode.client.transactions import Transaction
 from kvnode.errors import ClientClosed
 
-P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 
-def _same_signature(
+def _same_signature[**P](
     other: Callable[Concatenate[Any, P], Any],
 ) -> Callable[[Callable[..., T]], Callable[Concatenate[SyncKvnodeClient, P], T]]:
     """Give a method the parameters and the documentation of an asynchronous one."""
     return lambda method: wraps(other)(method)
 
 
-def _blocking(
+def _blocking[**P, T](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[SyncKvnodeClient, P], T]:
     """Return a method that waits for the result of an asynchronous one."""
@@ -56,7 +55,7 @@ def _blocking(
     return call
 
 
-def _with_handle(
+def _with_handle[**P, T](
     method: Callable[Concatenate[Any, P], object], convert: Callable[..., T]
 ) -> Callable[Concatenate[SyncKvnodeClient, P], T]:
     """Return a method that converts the handle of an asynchronous one to its blocking variant."""
@@ -107,7 +106,7 @@ def _discard(cleanups: Cleanups, cleanup: Work) -> None:
     CancelScope().run(cleanup())
 
 
-class SyncIterator(Generic[T]):
+class SyncIterator[T]:
     """A blocking iterator. Use it as a context manager, or call ``close`` from any thread."""
 
     def __init__(self, client: SyncKvnodeClient, thread: Calls, items: _Items[T]) -> None:

@@ -5,15 +5,13 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from collections.abc import Callable
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from kvnode.client.routes import raw_value
 from kvnode.errors import BadRequest
 
-R = TypeVar("R")
 
-
-class Transaction(Generic[R]):
+class Transaction[R]:
     """A builder for operations that are applied atomically.
 
     The methods can be chained. Operations run in order and see each other's effects. If the condition

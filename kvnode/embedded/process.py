@@ -258,7 +258,7 @@ def _parse(line: bytes) -> dict[str, Any]:
     """Parse a line of the child's output. Anything but JSON, such as a traceback, becomes a warning."""
     try:
         return dict(json.loads(line))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return {"level": "warning", "event": line.decode(errors="replace").rstrip()}
 
 

@@ -49,7 +49,7 @@ class WorkersFile:
         """Return the latest report, or None if it is being written."""
         try:
             return StatusReport(*json.loads(os.pread(self._fd, _REPORT_BYTES, 0)))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return None
 
     def close(self) -> None:
@@ -59,6 +59,6 @@ class WorkersFile:
     def _try_lock(self, byte: int) -> bool:
         try:
             fcntl.lockf(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, byte)
-        except (BlockingIOError, PermissionError):
+        except BlockingIOError, PermissionError:
             return False
         return True

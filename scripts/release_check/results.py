@@ -79,7 +79,7 @@ def table(gate: Mapping[str, Result | None], scheduled: Mapping[str, Result | No
     rows += [_row(f"{name} (scheduled)", result) for name, result in scheduled.items()]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     rows.insert(1, tuple("-" * width for width in widths))
-    lines = [f"| {' | '.join(map(str.ljust, row, widths))} |" for row in rows]
+    lines = [f"| {' | '.join(map(str.ljust, row, widths, strict=True))} |" for row in rows]
     passed = [result for result in gate.values() if result and result.has_passed]
     verdict = "Fit to release" if len(passed) == len(gate) else "Not fit to release"
     minutes = sum(result.minutes for result in passed)

@@ -79,7 +79,7 @@ class NodeProcess(Endpoint):
         try:
             files = list(Path(f"/proc/{self.process.pid}/task").glob("*/stat"))
             return any(file.read_text().rpartition(") ")[2][0] not in "TtZX" for file in files)
-        except (FileNotFoundError, ProcessLookupError):  # a thread has exited
+        except FileNotFoundError, ProcessLookupError:  # a thread has exited
             return self.is_running
 
     def kill(self) -> None:
@@ -273,7 +273,7 @@ class Cluster:
                 f"{node.url}/v1/agent/self", timeout=_PROBE_TIMEOUT
             ) as response:
                 return (await response.json())["Stats"]["raft"] if response.ok else None
-        except (aiohttp.ClientError, TimeoutError, OSError):
+        except aiohttp.ClientError, TimeoutError, OSError:
             return None
 
     def events(self, *names: str) -> list[dict[str, Any]]:
@@ -361,7 +361,7 @@ class Cluster:
                 f"{node.url}/health/ready", timeout=_PROBE_TIMEOUT
             ) as response:
                 return response.status == 200
-        except (aiohttp.ClientError, TimeoutError, OSError):
+        except aiohttp.ClientError, TimeoutError, OSError:
             return False
 
     async def until(
@@ -378,7 +378,7 @@ class Cluster:
         """
         try:
             return await self.put_once(node, key, value, timeout_s)
-        except (aiohttp.ClientError, TimeoutError, OSError):
+        except aiohttp.ClientError, TimeoutError, OSError:
             return False
 
     async def put_once(self, node: Node, key: str, value: str, timeout_s: float) -> bool:

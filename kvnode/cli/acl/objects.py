@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import typer
 
@@ -19,7 +19,6 @@ from kvnode.client.acl import AclKind
 from kvnode.errors import KvnodeError, Reason
 from kvnode.server.core.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID, READ_ONLY_ID
 
-T = TypeVar("T")
 _UUID_LENGTH: Final = 36
 _ID_FIELDS: Final = {
     "token": "AccessorID",
@@ -138,7 +137,7 @@ def show_list(cluster: ClusterAccess, kind: AclKind, display: Display, **filters
     display.show_all(kind, cluster.call(lambda kv: kv.acl_list(kind, **filters)))
 
 
-async def asking_before_lockout(write: Callable[..., Awaitable[T]], *, yes: bool) -> T:
+async def asking_before_lockout[T](write: Callable[..., Awaitable[T]], *, yes: bool) -> T:
     """Call ``acl_update`` or ``acl_delete``. Ask first if no token could manage the ACLs afterwards."""
     try:
         return await write(keep_management=not yes)

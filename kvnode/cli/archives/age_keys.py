@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from functools import cached_property
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import typer
 
@@ -14,8 +14,6 @@ from kvnode.cli.output import fail
 from kvnode.common.text.decoding import trim
 from kvnode.server.api.backup import encryption
 from kvnode.server.api.backup.encryption import Identity, Recipient
-
-T = TypeVar("T")
 
 IDENTITY_VARIABLE: Final = "KVNODE_AGE_IDENTITY_FILE"
 _FILE_BYTES_MAX: Final = 1 << 20
@@ -81,7 +79,7 @@ class IdentityFiles:
         ]
 
 
-def _read_keys(option: str, name: str, parse: Callable[[bytes], list[T]]) -> list[T]:
+def _read_keys[T](option: str, name: str, parse: Callable[[bytes], list[T]]) -> list[T]:
     if not name or encryption.has_private_key(name):
         given = "a private key" if name else "an empty string"
         fail(f"{option} takes the name of a file, but got {given}", code=2)

@@ -84,7 +84,7 @@ class Channel:
         try:
             length = int.from_bytes(await self._reader.readexactly(_LENGTH_BYTES))
             data = await self._reader.readexactly(length)
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             return None
         message: Message = pickle.loads(data)
         return message

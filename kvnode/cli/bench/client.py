@@ -103,7 +103,7 @@ class BenchClient:
             (entry,) = json.loads(current.body)
             # X-Consul-Index would not do, because it can be higher, as after a snapshot restore.
             value, index = b64decode(entry["Value"] or ""), entry["ModifyIndex"]
-        except (ValueError, LookupError, TypeError):
+        except ValueError, LookupError, TypeError:
             return OperationResult(current, RequestOutcome.FAILED)
         if writer_of(value) != self._keys.run_id:
             return OperationResult(

@@ -47,7 +47,7 @@ class LatencyHistogram:
         whole = cls()
         for part in parts:
             if part.count:
-                whole._buckets = [*map(add, whole._buckets, part._buckets)]
+                whole._buckets = [*map(add, whole._buckets, part._buckets, strict=True)]
                 whole.least = min(whole.least, part.least) if whole.count else part.least
                 whole.greatest = max(whole.greatest, part.greatest)
                 whole.count += part.count

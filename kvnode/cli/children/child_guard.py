@@ -321,7 +321,7 @@ def _kill(target: int, number: int) -> bool:
     """Send a signal. Return False if the target has exited or belongs to another user."""
     try:
         os.kill(target, number)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return False
     return True
 

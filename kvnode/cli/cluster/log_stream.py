@@ -12,7 +12,7 @@ from kvnode.errors import PeerUnreachable
 
 async def follow_log(
     kv: KvnodeClient, level: str, *, as_json: bool, recent: bool = False
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield new log lines of the first node that accepts a connection, until it closes the stream."""
     import aiohttp
 

@@ -524,7 +524,7 @@ def _check_sizes(cluster: ClusterAccess, sizes: Mapping[str, int]) -> None:
         return
     try:
         usage = fetch(cluster, kv_path(min(sizes, key=len), "/usage/keys/"), limit=1)
-    except (BadRequest, RemoteProtocolError):
+    except BadRequest, RemoteProtocolError:
         return  # the token may not list keys, or a proxy lacks the route
     names = {key: text_bytes(key) for key in sizes}
     for part, lengths in (("key", names), ("value", sizes)):

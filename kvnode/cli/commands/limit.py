@@ -126,7 +126,7 @@ def _seen_token(cluster: ClusterAccess, accessor: str) -> ClusterTokenJson | Non
     """Return a token's recent usage, or None. This distinguishes a deleted token from a mistyped ID."""
     try:
         usage = cluster_usage(cluster)
-    except (NotNow, PermissionDenied):
+    except NotNow, PermissionDenied:
         return None
     tokens = [] if usage is None else usage["Tokens"]
     return next((token for token in tokens if token["Accessor"].lower() == accessor.lower()), None)

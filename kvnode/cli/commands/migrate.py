@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Coroutine, Iterator
 from dataclasses import replace
 from functools import partial
-from typing import Annotated, Any, Final, NoReturn, TypeVar
+from typing import Annotated, Any, Final, NoReturn
 
 import typer
 
@@ -36,7 +36,6 @@ from kvnode.server.core.store.migration import NOT_MIGRATING
 
 app = typer.Typer(help="Check and finish a migration from Consul.", no_args_is_help=True)
 
-T = TypeVar("T")
 _SHOWN_MAX: Final = 10
 
 
@@ -117,7 +116,7 @@ def _read_both(
     return consul, kvnode
 
 
-def _read(
+def _read[T](
     name: str,
     cluster: ClusterAccess,
     read: Callable[[KvnodeClient], Coroutine[Any, Any, T]],

@@ -162,7 +162,7 @@ def _key_operations(body: bytes) -> list[dict[str, Any]]:
 
     try:
         return [dict(each.get("kv") or {}) for each in json.loads(body, object_pairs_hook=lowered)]
-    except (AttributeError, TypeError):
+    except AttributeError, TypeError:
         raise ValueError("expected a list of operations") from None
 
 

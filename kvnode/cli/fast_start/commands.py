@@ -67,7 +67,7 @@ def run(words: Sequence[str]) -> int | None:
         )
         with collecting_hints(_in_json(options)):
             return function(_target(options), arguments, options)
-    except (_Unsupported, InvalidArguments):
+    except _Unsupported, InvalidArguments:
         return None
     except KvnodeError as error:
         return report(error, offer_stale="--stale" in switches and "--stale" not in options)

@@ -130,7 +130,7 @@ async def undo_warning(kv: KvnodeClient, prefix: str, count: int | None) -> str:
         if await _exceeds_history(kv, readable, bytes_max):
             verdict = "cannot be undone" if readable == prefix else "may be impossible to undo"
             return f"This {verdict}: the history keeps writes of up to {bytes_max} bytes."
-    except (KvnodeError, LookupError):  # Consul lacks the routes
+    except KvnodeError, LookupError:  # Consul lacks the routes
         return "This may be impossible to undo: the server does not report what its history keeps."
     return ""
 

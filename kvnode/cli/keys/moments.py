@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import typer
 
@@ -21,7 +21,6 @@ from kvnode.errors import Compacted, KvnodeError
 if TYPE_CHECKING:
     from kvnode.client import WriteLog
 
-T = TypeVar("T")
 
 FORMS: Final = (
     "an index, a duration before now such as 1h, or a time such as 14:30, 9am or yesterday"
@@ -171,7 +170,7 @@ def _with_age(when: datetime) -> str:
     return f"{local_time(when)} ({next(ages, f'{age_s} s')} ago)"
 
 
-def call_on_history(
+def call_on_history[T](
     cluster: ClusterAccess, prefix: str, call: Callable[[KvnodeClient], Coroutine[Any, Any, T]]
 ) -> T:
     """Run a call that reads the past of a prefix. If the history lacks it, report its reach."""

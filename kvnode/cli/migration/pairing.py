@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def pair_up(
+def pair_up[T](
     consul: Iterable[T], kvnode: Iterable[T], *keys: Callable[[T], Hashable]
 ) -> tuple[list[tuple[T, T]], list[T], list[T]]:
     """Pair the records that have equal keys, and try each further key on those that remain.

@@ -217,7 +217,7 @@ def _environment(template: Path) -> jinja2.Environment:
             return source
         try:
             return _source(template.parent / name)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
 
     return _Environment(

@@ -16,12 +16,11 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvnode.client.concurrency import runtime
 from kvnode.client.concurrency.scope import CancelScope
 
-T = TypeVar("T")
 Work = Callable[[], Coroutine[Any, Any, None]]
 Cleanups = dict[object, Work]
 """The functions that a client calls when it is closed, in the order in which their objects started."""
@@ -74,7 +73,7 @@ def _prepare_for_gevent() -> None:
         getattr(config, setting, None)
 
 
-def call_in_thread(function: Callable[[], T]) -> Future[T]:
+def call_in_thread[T](function: Callable[[], T]) -> Future[T]:
     """Call a blocking function in a new thread, or in this one if none can start, as at exit."""
     future: Future[T] = runtime.running_future()
 

@@ -13,11 +13,10 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, asynccontextmanager, contextmanager
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvnode.client.concurrency.scope import CURRENT, Expired, first_ready
 
-T = TypeVar("T")
 LOG: Final = logging.getLogger("kvnode.client")
 
 
@@ -108,7 +107,7 @@ def running_future() -> Future[Any]:
     return future
 
 
-async def result(future: Future[T]) -> T:
+async def result[T](future: Future[T]) -> T:
     """Wait for a ``running_future``."""
     if (scope := CURRENT.get()) is None:
         return await asyncio.wrap_future(future)

@@ -29,9 +29,9 @@ async def read_optional(
 
     try:
         return await read(retry=False)
-    except (BadRequest, RemoteProtocolError):
+    except BadRequest, RemoteProtocolError:
         return {}
-    except (NoLeader, Overloaded):
+    except NoLeader, Overloaded:
         with suppress(BadRequest):
             return await read(retry=True)
     except KvnodeError:

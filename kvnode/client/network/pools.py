@@ -51,7 +51,7 @@ class Pools:
             self.login = Login(*destination.login, bases, self.anonymous.send)
         self._plain: PlainPool | None = None
         self._by_loop: dict[
-            asyncio.AbstractEventLoop, tuple[Connections, AsyncGenerator[None, None]]
+            asyncio.AbstractEventLoop, tuple[Connections, AsyncGenerator[None]]
         ] = {}
 
     async def current(self) -> HttpTransport:
@@ -101,7 +101,7 @@ class Pools:
                 await entry[1].aclose()
 
 
-async def _close_with_loop(pool: Connections) -> AsyncGenerator[None, None]:
+async def _close_with_loop(pool: Connections) -> AsyncGenerator[None]:
     """Close a pool at the end of ``asyncio.run``, whose only hook is that it closes generators."""
     try:
         yield

@@ -106,7 +106,7 @@ class SavedPlan:
             return cls(changes=changes, **fields)
         except (BadPlan, LimitError) as error:
             raise BadPlan(f"{path}: {error}") from None
-        except (ValueError, TypeError, KeyError, AttributeError):
+        except ValueError, TypeError, KeyError, AttributeError:
             raise BadPlan(f"{path}: the plan is malformed; plan again") from None
 
     def write(self, path: str | os.PathLike[str]) -> None:

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from kvnode.client.concurrency import runtime
 from kvnode.client.results import Answer
 from kvnode.errors import NotNow
-
-T = TypeVar("T")
 
 WAIT_S: Final = 30.0
 """The wait time of one blocking query."""
@@ -18,10 +16,10 @@ ATTEMPT_S: Final = 3.0
 """The time for one attempt of a call that must not wait for the end of an outage."""
 
 
-async def watch(
+async def watch[T](
     read: Callable[[int | None], Awaitable[Answer[T]]],
     key: Callable[[T], object] = lambda value: value,
-) -> AsyncGenerator[T, None]:
+) -> AsyncGenerator[T]:
     """Yield the value that ``read(index)`` returns, and then each one whose ``key`` differs.
 
     Temporary failures are retried indefinitely.

@@ -74,7 +74,7 @@ def _exported_item(row: Any) -> Item | None:
         is_plain = len(row) == 3 and key and key.isascii() and type(flags) is int
         if is_plain and 0 <= flags <= UINT64_MAX:
             return Item(key, a2b_base64(value, strict_mode=True), flags)
-    except (AttributeError, LookupError, TypeError, ValueError):
+    except AttributeError, LookupError, TypeError, ValueError:
         pass
     return None
 

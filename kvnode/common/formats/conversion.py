@@ -324,7 +324,7 @@ def _round_trip(
     try:
         content = _dump(items, form, name, typed=typed, lists=lists).encode()
         parsed = _values(read(content, form=form, options=ReadOptions(variables=Variables.keep)))
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         return None
     # A key that is not addressable comes back under its escaped name.
     expected = _values([item for item in items if is_addressable(item.key)])

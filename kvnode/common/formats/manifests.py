@@ -97,7 +97,7 @@ def _entries(each: Mapping[str, Any], prefix: str) -> Iterator[Item]:
             continue  # stringData takes precedence, as in the API server
         try:
             yield Item(f"{prefix}{name}", base64.b64decode("".join(value.split()), validate=True))
-        except (Base64Error, AttributeError, ValueError):
+        except Base64Error, AttributeError, ValueError:
             raise ValueError(f"{prefix}{name}: the value is not valid base64") from None
     for name, value in texts.items():
         if not isinstance(value, str):

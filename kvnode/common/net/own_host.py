@@ -22,7 +22,7 @@ def is_host_local(host: str) -> bool:
     except ValueError:
         try:
             ip = IPv4Address(socket.inet_aton(host))  # a resolver also accepts 127.1 and 2130706433
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return not host or is_localhost(host)
     return ip.is_loopback or ip.is_link_local or ip.is_unspecified
 
@@ -46,5 +46,5 @@ def is_own_source(address: str) -> bool:
         with socket.socket(family, socket.SOCK_DGRAM) as route:
             route.connect((str(ip), 9))
             return parse_ip(route.getsockname()[0]) == ip
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False

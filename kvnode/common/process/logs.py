@@ -200,7 +200,7 @@ class Logs:
 
     async def follow(
         self, level: str, as_json: bool, with_audit: bool = True, with_recent: bool = False
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Yield new log lines, one or more at a time, until the generator is closed.
 
         Args:

@@ -189,7 +189,7 @@ class WorkQueue:
             self._waiting.appendleft(work)
 
 
-def _completing(steps: Steps[T], future: asyncio.Future[T]) -> Steps[None]:
+def _completing[T](steps: Steps[T], future: asyncio.Future[T]) -> Steps[None]:
     try:
         result = yield from steps
     except Exception as error:  # noqa: BLE001  # the waiting task raises it

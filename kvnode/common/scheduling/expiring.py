@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
-from typing import Generic, TypeVar
-
-V = TypeVar("V")
 
 
-class ExpiringMap(Generic[V]):
+class ExpiringMap[V]:
     """Holds each value for a limited time, without a timer. A full map evicts its oldest entry."""
 
     def __init__(self, clock: Callable[[], float], size_max: int) -> None:

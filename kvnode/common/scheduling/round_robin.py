@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class RoundRobin(Generic[T]):
+class RoundRobin[T]:
     """Items in named groups. Each group is first in, first out."""
 
     def __init__(self) -> None:

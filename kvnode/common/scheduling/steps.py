@@ -83,7 +83,7 @@ class Stopwatch:
             yield job
 
 
-def drain(
+def drain[T](
     queue: deque[T],
     handle: Callable[[T], None],
     has_time: Callable[[], bool],
@@ -101,7 +101,7 @@ def drain(
         handle(queue.popleft())
 
 
-def finish(steps: Steps[T]) -> T:
+def finish[T](steps: Steps[T]) -> T:
     """Run all remaining steps and jobs without pausing, and return the result."""
     while True:
         try:

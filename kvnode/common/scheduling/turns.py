@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import Generic, TypeVar
 
 from kvnode.common.scheduling.round_robin import RoundRobin
 
-T = TypeVar("T")
 
-
-class _Entry(Generic[T]):
+class _Entry[T]:
     def __init__(self, group: str, item: T) -> None:
         self.group = group
         self.item = item
         self.is_taken = False
 
 
-class Turns(Generic[T]):
+class Turns[T]:
     """Groups take turns, and every second turn belongs to the oldest items.
 
     Turns alone would starve a large group among many small ones, such as the clients behind a balancer. The

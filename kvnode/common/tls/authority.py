@@ -104,7 +104,7 @@ def _authority_identifier(authority: x509.Certificate) -> x509.AuthorityKeyIdent
     """Repeat the CA's own key identifier (RFC 5280 §4.2.1.2), which Consul does not derive with SHA-1."""
     try:
         identifier = authority.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
-    except (x509.ExtensionNotFound, ValueError):  # OpenSSL accepts more encodings of extensions
+    except x509.ExtensionNotFound, ValueError:  # OpenSSL accepts more encodings of extensions
         identifier = x509.SubjectKeyIdentifier.from_public_key(authority.public_key())
     return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(identifier)
 

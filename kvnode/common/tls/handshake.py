@@ -17,7 +17,7 @@ async def finish_handshake(tls: TlsTransport, timeout_s: float) -> None:
     try:
         async with asyncio.timeout(timeout_s):
             failure = await tls.outcome
-    except (TimeoutError, asyncio.CancelledError):
+    except TimeoutError, asyncio.CancelledError:
         tls.abort()
         raise
     if failure is not None:

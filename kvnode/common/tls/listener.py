@@ -177,7 +177,7 @@ class TlsListener:
                 return
             try:
                 accepted, address = listening.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError as error:
                 if error.errno not in (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM):
@@ -245,7 +245,7 @@ class TlsListener:
             self._owned.remove(accepted)
             await self._start_protocol(accepted, plain=plain)
             is_complete = True
-        except (ConnectionResetError, BrokenPipeError):
+        except ConnectionResetError, BrokenPipeError:
             pass  # the client disconnected, which is not a rejection
         except OSError as error:  # timeouts and TLS errors are OSErrors too
             self._refused(HandshakeRejection(host=host, plain=False, reason=_describe(error)))
@@ -274,7 +274,7 @@ class TlsListener:
         while True:
             try:
                 return accepted.recv(1, socket.MSG_PEEK)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 await self._readable(accepted)
 
     async def _readable(self, accepted: socket.socket) -> None:

@@ -10,13 +10,10 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from operator import attrgetter
-from typing import Generic, TypeVar
 
 import structlog
 
 from kvnode.errors import SettingError
-
-T = TypeVar("T")
 
 _LOG = structlog.get_logger("kvnode.tls")
 
@@ -24,7 +21,7 @@ Signature = tuple[tuple[int, ...], ...]
 _identity = attrgetter("st_dev", "st_ino", "st_size", "st_mtime_ns", "st_ctime_ns")
 
 
-class Reloader(Generic[T]):
+class Reloader[T]:
     """A value and the files that it is loaded from.
 
     Attributes:

@@ -38,7 +38,7 @@ def written(tmp_path: Path) -> list[str]:
 
 
 async def begin(
-    stack: AsyncGenerator[bytes, None],
+    stack: AsyncGenerator[bytes],
 ) -> asyncio.Task[bytes]:
     """Start waiting for the next lines. The follower is registered when this returns."""
     task: asyncio.Task[bytes] = asyncio.create_task(anext(stack))  # type: ignore[arg-type]

@@ -48,7 +48,7 @@ def serving(body: bytes) -> Iterator[int]:
         try:
             while await reader.readuntil(b"\r\n\r\n"):
                 writer.write(response)
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             writer.close()
 
     async def run() -> None:

@@ -313,7 +313,7 @@ class Nemesis:
             try:
                 async with asyncio.timeout(5.0), self.cluster.session.post(url) as response:
                     statuses.append(response.status)
-            except (aiohttp.ClientError, OSError, TimeoutError):
+            except aiohttp.ClientError, OSError, TimeoutError:
                 statuses.append(0)
             await self._hold(0.3, 1.0)
             leader = await self._leader()

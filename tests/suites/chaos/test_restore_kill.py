@@ -54,7 +54,7 @@ async def restore(node: Node, data: bytes) -> bool | None:
                     return True
                 assert response.status == 500, (response.status, text)
                 return False if "No cluster leader" in text else None
-        except (aiohttp.ClientError, TimeoutError, OSError):
+        except aiohttp.ClientError, TimeoutError, OSError:
             return None
 
 

@@ -117,7 +117,7 @@ class Server:
                     requests.put(f"{base}/agent/{kind}/deregister/{quote(name)}", timeout=HANG_S)
             left = requests.get(f"{base}/catalog/nodes", timeout=HANG_S).json()
             checks = requests.get(f"{base}/agent/checks", timeout=HANG_S).json()
-        except (requests.RequestException, ValueError):
+        except requests.RequestException, ValueError:
             return False
         return len(left) == self._nodes and not checks
 
@@ -142,7 +142,7 @@ def _leader(port: int) -> str:
             requests.get(f"http://127.0.0.1:{port}/v1/status/leader", timeout=HANG_S)
         ) as response:
             return str(response.json()) if response.status_code == 200 else ""
-    except (requests.RequestException, ValueError):
+    except requests.RequestException, ValueError:
         return ""
 
 

@@ -201,7 +201,7 @@ async def test_corruption_found_by_a_read_stops_the_node_and_is_recorded(tmp_pat
                     ) as response:
                         body = await response.text()
                         assert response.status == 500 or body == value, (key, response.status, body)
-                except (aiohttp.ClientError, OSError):
+                except aiohttp.ClientError, OSError:
                     break
             return bool(victim.events("damaged_data_set_aside"))
 

@@ -189,7 +189,7 @@ class StatefulSet:
             if node.is_running:
                 try:
                     found = await self.cluster.members(node)
-                except (aiohttp.ClientError, TimeoutError, OSError):
+                except aiohttp.ClientError, TimeoutError, OSError:
                     continue
                 if found:
                     return {f"{m['Node']}": m["Voter"] for m in found}

@@ -47,7 +47,7 @@ def message_case(rng: random.Random) -> None:
     assert answer[2] & 0x80
     try:
         asked = DNSRecord.parse(message)
-    except (DNSError, UnicodeDecodeError):  # Queries may contain non-ASCII names.
+    except DNSError, UnicodeDecodeError:  # Queries may contain non-ASCII names.
         assert message != whole
         return
     read = DNSRecord.parse(answer)

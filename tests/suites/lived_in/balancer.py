@@ -52,7 +52,7 @@ class Balancer:
                 response = await connection.request(
                     "GET", "/health/ready?stale", timeout_s=TIMEOUT_S
                 )
-            except (NeverSent, NoResponse):
+            except NeverSent, NoResponse:
                 return False
         return response.status == 200
 

@@ -197,7 +197,7 @@ class Throttle:
                 self.passed += len(data)
                 sink.write(data)
                 await sink.drain()
-        except (OSError, asyncio.CancelledError):
+        except OSError, asyncio.CancelledError:
             pass
         finally:
             sink.close()

@@ -103,7 +103,7 @@ def run_one(seed: int) -> Report:
     return Report(seed, "", {**outcome.notes, **happened}, outcome.seconds)
 
 
-def run_many(seeds: Iterable[int], workers: int | None = None) -> Generator[Report, None, None]:
+def run_many(seeds: Iterable[int], workers: int | None = None) -> Generator[Report]:
     """Run seeds on all cores and yield reports as they finish. Closing the iterator stops the pool."""
     context = multiprocessing.get_context("spawn")
     with context.Pool(workers or os.cpu_count() or 1, gc.set_threshold, GARBAGE) as pool:

@@ -22,7 +22,7 @@ async def conditions_of(node: Node) -> dict[str, str]:
     """Return the message of each of a node's conditions, by code."""
     try:
         response = await node.request("GET", "/pods?format=json")
-    except (OSError, EOFError):  # it is still starting
+    except OSError, EOFError:  # it is still starting
         return {}
     pods = response.json if response.status == 200 else []
     own = [each for pod in pods if pod["name"] == node.name for each in pod["conditions"]]

@@ -136,7 +136,10 @@ async def lead_in_turns(
         start = progress()
         for done in range(STEP, operations + 1, STEP):
             goals = [count + done for count in start]
-            await until(lambda goals=goals: all(map(operator.ge, progress(), goals)), cluster.tails)
+            await until(
+                lambda goals=goals: all(map(operator.ge, progress(), goals, strict=True)),
+                cluster.tails,
+            )
 
 
 async def feeds_are_complete(cluster: Cluster, readers: list[Reader]) -> None:

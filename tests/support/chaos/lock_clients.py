@@ -43,7 +43,7 @@ class FailoverClient:
             response = await self._connection.request(
                 method, target, body, timeout_s=_REQUEST_TIMEOUT_S
             )
-        except (NeverSent, NoResponse):
+        except NeverSent, NoResponse:
             self.close()
             await asyncio.sleep(0.02)
             return None

@@ -332,7 +332,7 @@ class CoreFuzz:
                 leader.raw.propose_membership(now.with_voter(rng.choice(sorted(now.learners))))
             elif change == "remove" and len(now.nodes()) > 1:
                 leader.raw.propose_membership(now.without(rng.choice(now.nodes())))
-        except (MembershipRefused, NotLeader):
+        except MembershipRefused, NotLeader:
             return
         self._process_ready(leader)
 

@@ -56,7 +56,7 @@ def find_present_load(cluster: ClusterAccess, prefix: str) -> PresentLoad | None
     """Return the load of the cluster's other clients, or None if it cannot be known."""
     try:
         return _present_load(replace(cluster, timeout_s=_TIMEOUT_S), prefix)
-    except (KvnodeError, ValueError, LookupError, TypeError):  # a proxy may send any response
+    except KvnodeError, ValueError, LookupError, TypeError:  # a proxy may send any response
         return None
 
 

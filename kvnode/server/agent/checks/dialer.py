@@ -8,7 +8,7 @@ import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
-from typing import Final, TypeVar
+from typing import Final
 
 from kvnode.common.net.addresses import Address, parse_address
 from kvnode.common.net.own_host import is_host_local
@@ -28,7 +28,6 @@ _ATTEMPT_MIN_S: Final = 2.0
 pending_target: Final[ContextVar[str]] = ContextVar("pending_target", default="")
 """The IP address to which the current task has tried to connect without success, or an empty string."""
 
-T = TypeVar("T")
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
@@ -114,7 +113,7 @@ class ProbeDialer:
         await _first_success(addresses, _exchange_datagram, None)
 
 
-async def _first_success(
+async def _first_success[T](
     addresses: list[Address], attempt: Callable[[Address], Awaitable[T]], limit_s: float | None
 ) -> T:
     """Try the addresses in order, each but the last for at most ``limit_s``. Raise the first error."""

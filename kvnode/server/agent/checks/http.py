@@ -274,7 +274,7 @@ class _Response:
     def _feed(self, data: bytes) -> None:
         try:
             self._parser.feed_data(data)
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+        except httptools.HttpParserError, httptools.HttpParserUpgrade:
             self._is_done = True
 
     def on_body(self, data: bytes) -> None:

@@ -349,7 +349,7 @@ class Survivor:
 def _check_directory(fs: FileSystem, path: str) -> None:
     try:
         owner = os.stat(f"{path}/{IDENTITY_NAME}").st_uid
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         message = f"{path} is not a data directory: it has no {IDENTITY_NAME}"
         if os.path.isdir(path) and (copies := intact_copies(fs, path)):
             message += f". {describe_copies(copies)}"

@@ -93,7 +93,7 @@ async def _query(address: str) -> tuple[str, bool]:
             hello = await call(WHO, None)
             cluster_id = hello.cluster_id
             await call(LEAD, None)
-    except (KvnodeError, TimeoutError):
+    except KvnodeError, TimeoutError:
         return cluster_id or rejection.cluster_id, False
     finally:
         await transport.close()

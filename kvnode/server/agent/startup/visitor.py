@@ -82,7 +82,7 @@ async def query(
     try:
         async with asyncio.timeout(2 * QUERY_TIMEOUT_S):
             return await wait_for(start)
-    except (KvnodeError, TimeoutError):
+    except KvnodeError, TimeoutError:
         return None
 
 

@@ -35,7 +35,7 @@ def load_hints(directory: str) -> dict[str, str]:
     """Return the last IP address of each host name. A missing or malformed file has none."""
     try:
         stored = json.loads(read_bounded(OsFileSystem(), f"{directory}/{FILE}", _FILE_BYTES_MAX))
-    except (KvnodeError, ValueError, RecursionError):
+    except KvnodeError, ValueError, RecursionError:
         return {}
     pairs = stored.items() if isinstance(stored, dict) else ()
     return {host: ip for host, ip in pairs if isinstance(ip, str) and is_ip(ip)}

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 import structlog
 
@@ -42,8 +42,6 @@ RESOLVE_TIMEOUT_S: Final = 10.0
 LOCK_SCAN_INTERVAL_S: Final = 20.0
 ADDRESS_SCAN_INTERVAL_S: Final = 5.0
 _ROWS_PER_ITERATION: Final = 100
-
-T = TypeVar("T")
 
 
 async def resolve_hosts(hosts: ClusterHosts, resolve: Resolve) -> None:
@@ -199,7 +197,7 @@ class Handover:
                 yield session.session_id
 
 
-async def _collect(ids: Iterator[T | None]) -> list[T]:
+async def _collect[T](ids: Iterator[T | None]) -> list[T]:
     found = []
     for count, each in enumerate(ids, 1):
         if each is not None:

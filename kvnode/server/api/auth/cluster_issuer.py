@@ -70,5 +70,5 @@ def _account(directory: str) -> tuple[str, str] | None:
     try:
         ca_pem = Path(directory, "ca.crt").read_text("ascii")
         return (ca_pem, credentials.read(directory, "token")) if ca_pem else None
-    except (OSError, ValueError, ApiServerFailed):
+    except OSError, ValueError, ApiServerFailed:
         return None

@@ -194,7 +194,7 @@ async def _oauth_error(response: aiohttp.ClientResponse) -> ErrorResponse:
 def _json_object(body: bytes) -> dict[str, Any]:
     try:
         document = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         document = None
     if isinstance(document, dict):
         return document

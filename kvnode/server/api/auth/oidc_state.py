@@ -57,7 +57,7 @@ def unseal(
     try:
         padded = state + "=" * (-len(state) % 4)
         plain = _cipher(method, client).decrypt_at_time(padded, LIFETIME_S, int(now))
-    except (InvalidToken, ValueError):
+    except InvalidToken, ValueError:
         raise InvalidLoginRequest(
             f"the state of this login is invalid or older than {LIFETIME_S // 60} minutes; sign in again"
         ) from None

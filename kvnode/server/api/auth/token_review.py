@@ -60,7 +60,7 @@ def _default_audiences(bearer: str) -> list[str]:
     """Choose the audience to review from the unverified token. An empty list means the API server's."""
     try:
         claimed = json.loads(urlsafe_b64decode(bearer.split(".")[1] + "=="))["aud"]
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return []
     is_own = DEFAULT_AUDIENCE in (claimed if isinstance(claimed, list) else [claimed])
     return [DEFAULT_AUDIENCE] if is_own else []

@@ -78,7 +78,7 @@ class Recursor:
             owner = wire.encode_name(name)
             async with asyncio.timeout(self._timeout_s):
                 found = await self._system(Address(name.removesuffix("."), 0))
-        except (PeerUnreachable, TimeoutError, ValueError):
+        except PeerUnreachable, TimeoutError, ValueError:
             return ()
         ips = [ip_address(address.host) for address in found]
         version = 6 if kind == wire.AAAA else 4
@@ -91,7 +91,7 @@ async def _addresses(
     try:
         found = await query_ips(resolver, name, "AAAA" if kind == wire.AAAA else "A")
         owner = wire.encode_name(name)
-    except (aiodns.error.DNSError, ValueError):
+    except aiodns.error.DNSError, ValueError:
         return ()
     return [ResourceRecord(owner, kind, ttl, ip_address(ip).packed) for ip, ttl in found.items()]
 

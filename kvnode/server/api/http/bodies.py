@@ -35,7 +35,7 @@ class Stream(NamedTuple):
     status: int
     head: bytes
     """Encoded header lines, as in ``Response.head``."""
-    chunks: AsyncGenerator[bytes, None]
+    chunks: AsyncGenerator[bytes]
     """Each chunk is at most 256 KiB, which limits the memory held for a client that does not read."""
     endless: bool = False
     """An endless stream ends only on disconnect or shutdown. It counts toward ``streams_max`` instead

@@ -109,7 +109,7 @@ class HttpContext:
     """Implements ``PUT /v1/agent/reload``, and may raise ``ApiError``. If None, the route fails."""
     save_registration: SaveRegistration | None = None
     """Copies a catalog write to this node's disk before the client gets its response."""
-    follow_log: Callable[[str, bool, bool, bool], AsyncGenerator[bytes, None]] | None = None
+    follow_log: Callable[[str, bool, bool, bool], AsyncGenerator[bytes]] | None = None
     """Streams new log lines, given the lowest level (``trace`` … ``error``), whether to use JSON,
     whether to include the audit log, and whether to begin with recent lines. If None, the route fails.
     """

@@ -14,12 +14,12 @@ from kvnode.server.core.acl.permissions import Permission
 
 
 async def while_allowed(
-    chunks: AsyncGenerator[bytes, None],
+    chunks: AsyncGenerator[bytes],
     access: AccessControl,
     revocations: Revocations,
     caller: Caller,
     needs: Sequence[Permission],
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield the chunks of an endless stream until the token loses a permission, even if the stream is
     idle then.
     """

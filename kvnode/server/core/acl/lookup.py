@@ -208,7 +208,7 @@ def _identity_rules(grants: Grants, datacenter: str) -> Iterator[Rule]:
             yield Rule("node", name, False, Access.WRITE)
 
 
-def find(source: RowSource, kind: type[D], row_id: str) -> D | None:
+def find(source: RowSource, kind: type[D], row_id: str) -> D | None:  # noqa: UP047
     """Return the object of a kind with this ID, or None. A token's ID is its accessor."""
     row = read_acl_row(source.get, KINDS[kind], row_id)
     return None if row is None else from_row(kind, row)
@@ -234,7 +234,7 @@ def find_template(source: RowSource, name: str) -> Template | None:
     return TEMPLATES.get(name) if is_built_in(name) else find(source, Template, name)
 
 
-def find_all(source: RowSource, kind: type[D], since: str = "") -> Iterator[D]:
+def find_all(source: RowSource, kind: type[D], since: str = "") -> Iterator[D]:  # noqa: UP047
     """Yield the objects of a kind in ID order, starting at the ID ``since``."""
     for row in read_acl_rows(source, KINDS[kind], since):
         yield from_row(kind, row)
@@ -253,7 +253,7 @@ _BY_METHOD: Final = Indexing(
 )
 
 
-def find_named(source: IndexedRows, kind: type[N], name: str) -> N | None:
+def find_named(source: IndexedRows, kind: type[N], name: str) -> N | None:  # noqa: UP047
     """Return the policy or role with a name, including the built-in policies."""
     for policy in built_in_policies(source):
         if policy.name == name and isinstance(policy, kind):

@@ -191,7 +191,7 @@ def to_document(value: Document) -> bytes:
     return json.dumps(non_empty, separators=(",", ":"), sort_keys=True).encode()
 
 
-def from_row(kind: type[D], row: AclRow) -> D:
+def from_row(kind: type[D], row: AclRow) -> D:  # noqa: UP047
     """Decode a row. Fields that this version does not know are ignored.
 
     Raises:

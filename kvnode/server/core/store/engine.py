@@ -20,7 +20,7 @@ Write = tuple[bytes, bytes | None]
 Row = tuple[bytes, bytes]
 """A key and its value."""
 
-Rows = Generator[Row, None, None]
+Rows = Generator[Row]
 """The rows of a scan. Use ``contextlib.closing`` unless the generator is certain to be exhausted."""
 
 

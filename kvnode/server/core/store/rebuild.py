@@ -183,7 +183,7 @@ class Rebuild:
             try:
                 for raw, record in rows:
                     self._check(raw, record)
-            except (_Inconsistent, InvariantBroken):
+            except _Inconsistent, InvariantBroken:
                 self._last = last
                 break
             settled: list[Row] = []

@@ -148,7 +148,7 @@ class Dump:
         self._snapshot.close()
 
 
-def _chunks(snapshot: EngineSnapshot, meta: list[Row]) -> Generator[bytes, None, None]:
+def _chunks(snapshot: EngineSnapshot, meta: list[Row]) -> Generator[bytes]:
     total = size = streamed = 0
     target = CHUNK_BYTES
     rows: list[Row] = []

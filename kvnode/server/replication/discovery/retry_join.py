@@ -62,7 +62,7 @@ class RetryJoin:
         try:
             async with asyncio.timeout(NAME_TIMEOUT_S):
                 found = await self._resolve(address)
-        except (KvnodeError, TimeoutError):
+        except KvnodeError, TimeoutError:
             return []  # the connection attempt reports the error
         return [str(each) for each in found] if len(found) > 1 else []
 

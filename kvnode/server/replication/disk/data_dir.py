@@ -26,7 +26,6 @@ import os
 import uuid
 from collections.abc import Callable
 from contextlib import closing, suppress
-from typing import TypeVar
 
 from kvnode.errors import CorruptLog, DiskFailed, DiskFull, KvnodeError
 from kvnode.server.replication.disk.files import FileSystem, OsFileSystem
@@ -43,8 +42,6 @@ from kvnode.server.replication.disk.quarantine import (
     write_corruption_marker,
 )
 from kvnode.server.replication.ports import IdentityRecord, Recovered, Worker
-
-T = TypeVar("T")
 
 RESERVE_NAME = "RESERVE"
 RESERVE_BYTES = 64 << 10
@@ -231,7 +228,7 @@ class DataDir:
         self._lock.release()
 
 
-def _using_reserve(fs: FileSystem, path: str, warnings: list[str], job: Callable[[], T]) -> T:
+def _using_reserve[T](fs: FileSystem, path: str, warnings: list[str], job: Callable[[], T]) -> T:
     """Run a startup step. If the disk is full, delete the reserve file and run the step again.
 
     Startup writes a little data, so a full disk would otherwise cause a crash loop (RC-70), and the
@@ -329,6 +326,6 @@ def _file_system_type(path: str) -> str:
                 inside = path == point or path.startswith(point.rstrip("/") + "/")
                 if inside and len(point) >= len(best):
                     best, kind = point, right.split()[0]
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return ""
     return kind

@@ -117,7 +117,7 @@ class PagedMap:
         while page.size > PAGE_BYTES and len(rows) > 1:
             keys = sorted(rows)[len(rows) // 2 :]
             moved = {key: rows.pop(key) for key in keys}
-            upper = _Page(sum(map(_size, moved, moved.values())))
+            upper = _Page(sum(map(_size, moved, moved.values(), strict=True)))
             page.size -= upper.size
             self._cached[upper] = moved
             self._first_keys.insert(position + 1, keys[0])

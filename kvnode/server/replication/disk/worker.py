@@ -77,13 +77,13 @@ def complete(done: Callable[..., None], *outcome: object) -> None:
     """
     try:
         done(*outcome)
-    except (MustStop, AssertionError):
+    except MustStop, AssertionError:
         raise
     except Exception as error:
         raise InvariantBroken(f"a completion callback failed: {error!r}") from error
 
 
-def _run(job: Callable[[], T]) -> tuple[T | None, KvnodeError | None]:
+def _run[T](job: Callable[[], T]) -> tuple[T | None, KvnodeError | None]:
     try:
         return job(), None
     except KvnodeError as error:

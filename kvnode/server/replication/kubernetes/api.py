@@ -233,7 +233,7 @@ def _parse_response(status: int, content: bytes, what: str, config: Config) -> A
     """Decode a successful response, or raise an error with advice."""
     try:
         found = json.loads(content)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         found = None
     if status in (HTTPStatus.OK, HTTPStatus.CREATED) and isinstance(found, dict):
         return found

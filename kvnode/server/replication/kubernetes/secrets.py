@@ -222,7 +222,7 @@ def _why_renew(found: Mapping[str, bytes], request: CertificateRequest) -> str:
     try:
         left = _expiry(found) - datetime.datetime.now(datetime.UTC)
         missing = set(request.hosts) - set(authority.hosts(found["tls.crt"]))
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return "the old one is missing or unreadable"
     if left < datetime.timedelta(days=request.days) / 3:
         return f"the old one expires in {left.days} days"

@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvnode.errors import KvnodeError
 from kvnode.server.core.store.commands.base import Command
 from kvnode.server.core.store.results import Result
 from kvnode.server.replication.ports import Done
 from kvnode.server.replication.replica.facade import Consistency, ReplicaFacade
-
-T = TypeVar("T")
 
 IDLE_POLL_S: Final = 5.0
 """The interval of a ``ChangePoller`` while nothing changes. Work that has failed is retried then."""
@@ -44,7 +42,7 @@ class ChangePoller:
         self._signal.subscribe_once(self._is_due.set)
 
 
-def value_or_raise(value: T | None, error: Exception | None) -> T:
+def value_or_raise[T](value: T | None, error: Exception | None) -> T:
     """Return the value that a completion callback received, or raise its error.
 
     Raises:
@@ -70,7 +68,7 @@ async def write_internal(replica: ReplicaFacade, command: Command) -> Result:
     return await wait_for(partial(replica.write_internal, command))
 
 
-async def wait_for(call: Callable[[Done[T]], None]) -> T:
+async def wait_for[T](call: Callable[[Done[T]], None]) -> T:
     """Call ``call`` with a completion callback, and return its result.
 
     Cancellation does not undo the request; its result is discarded.

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, Generic
+from typing import Final
 
 from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
 from kvnode.server.core.raft.types import Member
 from kvnode.server.core.wire_limits import ADDRESSES_MAX
 from kvnode.server.replication.ports import Done, Hello
-from kvnode.server.replication.replica.methods import PeerMethod, Request, Response
+from kvnode.server.replication.replica.methods import PeerMethod
 from kvnode.server.replication.replica.node import NodeContext
 from kvnode.server.replication.replica.peer_client import call_address
 
@@ -19,7 +19,7 @@ _TIMEOUT_S: Final = 3.0
 
 
 @dataclass(frozen=True)
-class MemberReport(Generic[Response]):
+class MemberReport[Response]:
     """One member's response, or the reason why there is none."""
 
     name: str
@@ -28,7 +28,7 @@ class MemberReport(Generic[Response]):
     error: str
 
 
-class MemberQuery(Generic[Request, Response]):
+class MemberQuery[Request, Response]:
     """Serves a method that describes this node, and calls it on all members."""
 
     def __init__(

@@ -22,7 +22,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 from kvnode.common.net.payloads import MALFORMED, Decoded, Parser, parser_of
 from kvnode.common.type_shapes import Positional, Repeated
@@ -35,8 +35,6 @@ if TYPE_CHECKING:
 
 Request = TypeVar("Request")
 Response = TypeVar("Response")
-_T = TypeVar("_T")
-_U = TypeVar("_U")
 
 Handler = Callable[[Hello, Request, Done[Response]], None]
 """Takes the sender, the parsed payload and a callback, which it calls exactly once, now or later. To build a
@@ -56,7 +54,7 @@ class Audience(Enum):
     """The members, and only while this node is the leader."""
 
 
-class PeerMethod(Generic[Request, Response]):
+class PeerMethod[Request, Response]:
     """A method's name on the wire, its audience, its payload types and the feature that introduced it."""
 
     def __init__(
@@ -93,26 +91,26 @@ METHODS: Final[dict[str, PeerMethod[Any, Any]]] = {}
 """All declared methods, by name."""
 
 
-def array_of(
-    item: TypeForm[_T], count_min: int, count_max: int = sys.maxsize
-) -> TypeForm[Sequence[_T]]:
+def array_of[T](
+    item: TypeForm[T], count_min: int, count_max: int = sys.maxsize
+) -> TypeForm[Sequence[T]]:
     """Return the payload type of an array whose length is in this inclusive range."""
-    return cast("TypeForm[Sequence[_T]]", Repeated(item, count_min, count_max))
+    return cast("TypeForm[Sequence[T]]", Repeated(item, count_min, count_max))
 
 
-def tuple_of(first: TypeForm[_T], second: TypeForm[_U]) -> TypeForm[tuple[_T, _U]]:
+def tuple_of[T, U](first: TypeForm[T], second: TypeForm[U]) -> TypeForm[tuple[T, U]]:
     """Return the payload type of a pair. Compiled modules use it, because their classes lack hints."""
-    return cast("TypeForm[tuple[_T, _U]]", Positional((first, second)))
+    return cast("TypeForm[tuple[T, U]]", Positional((first, second)))
 
 
-def unchecked(_kind: TypeForm[_T]) -> TypeForm[_T]:
+def unchecked[T](_kind: TypeForm[T]) -> TypeForm[T]:
     """Return a payload type that only mypy checks. The receiver must validate the value."""
-    return cast("TypeForm[_T]", object)
+    return cast("TypeForm[T]", object)
 
 
-def decoded_by(decode: Callable[[Any], _T]) -> TypeForm[_T]:
+def decoded_by[T](decode: Callable[[Any], T]) -> TypeForm[T]:
     """Return the type of a response that has its own decoder, which raises ``RemoteProtocolError``."""
-    return cast("TypeForm[_T]", Decoded(decode))
+    return cast("TypeForm[T]", Decoded(decode))
 
 
 class NodeSummary(NamedTuple):

@@ -34,7 +34,7 @@ async def run(*arguments: str, **fields: Any) -> ProbeResult:
 def has_ended(pid: str) -> bool:
     try:
         return ") Z " in Path(f"/proc/{pid}/stat").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True
 
 

@@ -55,7 +55,7 @@ class StalledBulkPeer:
                 if frame[0] == framing.PING and not self.silent:
                     writer.write(pack_frame((framing.PONG,)))
                 self.heartbeats += frame[0] == framing.RAFT
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             return
 
     async def _frame(self, reader):

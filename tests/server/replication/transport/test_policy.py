@@ -42,7 +42,7 @@ class RawPeer:
             async with asyncio.timeout(HANG_S):
                 size = int.from_bytes(await self.reader.readexactly(4), "big")
                 return unpack_frame(await self.reader.readexactly(size))
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             return None
 
     async def greet(self, hello, lane=Lane.FAST, expected=""):

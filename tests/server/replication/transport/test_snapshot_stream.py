@@ -302,7 +302,7 @@ async def test_protocol_violation_by_the_receiver_fails_the_stream(net, response
                 for response in responses:
                     writer.write(pack_frame(response))
             await reader.read()
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         writer.close()
 

@@ -22,7 +22,7 @@ def main(address: str, token: str, ca_file: str) -> None:
         try:
             connection.request("PUT", f"/v1/kv/w/{acknowledged}", "x", {"X-Consul-Token": token})
             is_stored = connection.getresponse().read() == b"true"
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             is_stored = False
         connection.close()
         acknowledged += is_stored

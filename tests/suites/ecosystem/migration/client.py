@@ -77,7 +77,7 @@ if __name__ == "__main__":
     while True:
         try:
             result = operation(*sys.argv[3:])
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             result = None
         sys.stdout.write(json.dumps([time.monotonic(), result]) + "\n")
         time.sleep(0.2)

@@ -83,7 +83,7 @@ class Container(NamedTuple):
 # --- writing ----------------------------------------------------------------------------------
 
 
-def write_container(meta: ArchiveMeta, state: Iterable[bytes]) -> Generator[bytes, None, None]:
+def write_container(meta: ArchiveMeta, state: Iterable[bytes]) -> Generator[bytes]:
     """Yield the archive in chunks of about ``READ_BYTES`` or less; some chunks are empty.
 
     Args:

@@ -47,7 +47,7 @@ CHUNK_BYTES: Final = 256 << 10
 
 def state_chunks(
     view: View, datacenter: str = "dc1", known: KnownTime | None = None, *, secrets: bool = False
-) -> Generator[bytes, None, None]:
+) -> Generator[bytes]:
     """Yield ``state.bin`` in chunks of about ``CHUNK_BYTES``; a large record makes its chunk larger.
 
     The same view always yields the same bytes, so a caller can measure the size in one pass and send the

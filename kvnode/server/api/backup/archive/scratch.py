@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Callable, Iterator
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from kvnode.errors import DiskNearlyFull
 from kvnode.server.replication.disk.paged_map import CACHE_BYTES, PagedMap
-
-V = TypeVar("V")
 
 _STEP_BYTES: Final = 1 << 20
 _ROW_OVERHEAD: Final = 32
@@ -66,7 +64,7 @@ class ScratchRows:
             raise _unusable(error) from error
 
 
-class Table(Generic[V]):
+class Table[V]:
     """Records under UTF-8 keys. Iteration yields copies of the records in key order."""
 
     def __init__(self, scratch: ScratchRows, prefix: bytes = b"") -> None:

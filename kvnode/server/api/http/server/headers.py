@@ -211,7 +211,7 @@ class HeadParser:
         """Check an HTTP/1.1 request line as a request without headers."""
         try:
             self._line_parser.feed_data(line + b"\r\n\r\n")
-        except (HttpParserError, HttpParserUpgrade):
+        except HttpParserError, HttpParserUpgrade:
             self._line_parser = HttpRequestParser(None)
             return False
         return True

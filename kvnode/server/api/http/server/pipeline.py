@@ -377,7 +377,7 @@ class Exchange:
         selects = self.head.found.route.is_never_delayed
         try:
             return selects is not None and selects(self.request(body))
-        except (ApiError, KvnodeError):
+        except ApiError, KvnodeError:
             return False  # the handler reports the error after the delay
 
     @property

@@ -82,7 +82,7 @@ class Streams:
             await stream.chunks.aclose()
 
     @asynccontextmanager
-    async def _until_closed(self, *, endless: bool) -> AsyncGenerator[None, None]:
+    async def _until_closed(self, *, endless: bool) -> AsyncGenerator[None]:
         """End an endless stream when the server closes."""
         if not endless:
             yield

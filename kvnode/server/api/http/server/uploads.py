@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import IO, ParamSpec, TypeVar
+from typing import IO
 
 from aiohttp import web
 
@@ -27,9 +27,6 @@ from kvnode.server.api.http.bodies import (
 )
 from kvnode.server.api.http.context import HttpSettings
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 PIECE_BYTES = 1 << 20
 """This many bytes are buffered in memory before each write."""
 
@@ -43,7 +40,7 @@ class Uploads:
         self._open = 0
 
     @asynccontextmanager
-    async def receive(self, request: web.BaseRequest) -> AsyncGenerator[Upload, None]:
+    async def receive(self, request: web.BaseRequest) -> AsyncGenerator[Upload]:
         """Receive the body into a file, which is closed at the end of the block.
 
         Raises:
@@ -106,7 +103,7 @@ class Uploads:
         file.write(piece)
 
 
-async def _spooled(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+async def _spooled[**P, T](work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Run a file operation in a thread.
 
     Raises:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any, Final, Generic, NamedTuple, Protocol, Self, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, Self, TypeVar
 
 from kvnode.common.scheduling.steps import Steps
 from kvnode.errors import BadRequest
@@ -48,7 +48,6 @@ Extent = tuple[Command, tuple[bytes, bytes], int]
 """A command, the range of raw keys that determines its cost, and the cost of each row in deleted keys."""
 SessionUse = tuple[int, str, bytes | None]
 """The position of an operation, its session, and the key that it locks or None if it destroys the session."""
-C = TypeVar("C", bound=Command)
 H = TypeVar("H", bound=Handler)
 
 INTERNAL: Final = None
@@ -62,7 +61,7 @@ WRAPPERS: Final[dict[type[Command], int]] = {}
 
 
 @dataclass(frozen=True, slots=True)
-class Declaration(Generic[C]):
+class Declaration[C: Command]:
     """The properties of a command class. Decorating the handler with it registers the command."""
 
     kind: type[C]

@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable
 from functools import partial
 from struct import Struct
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from kvnode.errors import CorruptLog
 from kvnode.server.core.feature_levels import as_written, since
@@ -245,7 +245,6 @@ class AnyRecord(NamedTuple):
         return found
 
 
-R = TypeVar("R", bound=Record)
 _INDEXES_AT: Final[dict[type, int]] = {
     kind: kind._fields.index("create_index") for kind in (Node, Service, Check)
 }
@@ -256,7 +255,7 @@ _NAME: Final = Service._fields.index("name")
 _STATUS: Final = Check._fields.index("status")
 
 
-def with_indexes(record: R, create_index: int, modify_index: int) -> R:
+def with_indexes[R: Record](record: R, create_index: int, modify_index: int) -> R:
     """Return a record with other indexes. ``_replace`` takes three times as long."""
     kind = type(record)
     at: int = _INDEXES_AT[kind]

@@ -16,11 +16,9 @@ from hashlib import blake2b
 from itertools import chain
 from struct import Struct
 from struct import error as StructError
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from kvnode.errors import CorruptLog
-
-T = TypeVar("T")
 
 named: Final = tuple.__new__
 """Constructs a named tuple from a tuple of all fields, bypassing the class's slower ``__new__``."""
@@ -294,7 +292,7 @@ class Meta(NamedTuple):
         return self.applied_index + self.index_offset
 
 
-def find(
+def find[T](
     get: Callable[[bytes], bytes | None], raw: bytes, decode: Callable[[bytes, bytes], T]
 ) -> T | None:
     """Read and decode the record with this raw key. Return None if it does not exist."""

@@ -135,7 +135,7 @@ def _fields_checker(kind: Any, hints: tuple[Any, ...]) -> Checker:
     count = len(fields)
 
     def check(value: Any) -> bool:
-        return type(value) is kind and len(value) == count and all(map(call, fields, value))
+        return type(value) is kind and len(value) == count and all(map(call, fields, value))  # noqa: B912
 
     return check
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 import math
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 ITEMS_PER_CALL_MAX: Final = 1000
 """Maximum number of heap items, including stale ones, visited per call. This prevents event-loop stalls."""
@@ -13,10 +13,8 @@ _SPARE: Final = 1000
 _MOVED: Final = 8
 """During a rebuild, each change moves this many items to the new heap."""
 
-Key = TypeVar("Key", str, bytes)
 
-
-class Deadlines(Generic[Key]):
+class Deadlines[Key: (str, bytes)]:
     """Maps keys to deadlines. The owner supplies the current time.
 
     A key that ``take_due`` has returned is *taken*: the owner has proposed its expiry, and it is not

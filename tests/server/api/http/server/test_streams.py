@@ -27,7 +27,7 @@ class Source:
         self.made = 0
         self.ended = ""
 
-    async def chunks(self) -> AsyncGenerator[bytes, None]:
+    async def chunks(self) -> AsyncGenerator[bytes]:
         self.ended = "closed"
         try:
             while (event := await self.events.get()) is not None:

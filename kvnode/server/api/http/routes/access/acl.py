@@ -241,7 +241,7 @@ class AclRoutes:
         try:
             matches = self._reset_file.read_text().strip() == str(index)
             self._reset_file.unlink()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
         return matches
 

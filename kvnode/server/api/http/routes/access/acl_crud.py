@@ -303,7 +303,7 @@ def plan_method_removal(name: str, source: IndexedRows) -> Steps[AclChange]:
     return AclChange((), rows, lambda _: True)
 
 
-def plan_put(former: D | None, value: D, show: Callable[[D], Any]) -> AclChange:
+def plan_put(former: D | None, value: D, show: Callable[[D], Any]) -> AclChange:  # noqa: UP047
     """Plan a write of ``value`` that replaces ``former``, if any, and responds with the stored value."""
     stored = value._replace(create_index=former.create_index if former else 0)
     return AclChange([put(value)], (), lambda index: show(with_indexes(stored, index)))

@@ -7,7 +7,7 @@ import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvnode.common import limits
 from kvnode.common.gocompat.go_json import JsonFields, load
@@ -40,8 +40,6 @@ from kvnode.server.core.acl.templates import (
 )
 from kvnode.server.core.store.acl_indexes import IndexedRows
 from kvnode.server.core.store.commands.acl import read_acl_row
-
-D = TypeVar("D", Policy, Role)
 
 _is_name: Final = re.compile(r"[A-Za-z0-9\-_]{1,128}").fullmatch
 is_id: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}").fullmatch
@@ -217,7 +215,9 @@ def check_name(what: str, name: str) -> None:
         raise ApiError(500, f"Invalid {what}: invalid Name. {ALLOWED_CHARACTERS}")
 
 
-def _name(members: JsonFields, source: IndexedRows, kind: type[D], row_id: str) -> str:
+def _name[D: (Policy, Role)](
+    members: JsonFields, source: IndexedRows, kind: type[D], row_id: str
+) -> str:
     """Return the name of a policy or role after checking that it is valid and unique."""
     kind_name = kind.__name__
     with decoding(kind_name):
@@ -415,7 +415,9 @@ def checked_variable(template: str, name: str) -> str:
         raise ApiError(500, str(error)) from error
 
 
-def _links(members: JsonFields, field: str, source: IndexedRows, kind: type[D]) -> tuple[str, ...]:
+def _links[D: (Policy, Role)](
+    members: JsonFields, field: str, source: IndexedRows, kind: type[D]
+) -> tuple[str, ...]:
     """Return the IDs of the policies or roles that a list names by ID or by name."""
     word = KINDS[kind]
     built_in = [each.row_id for each in built_in_policies(source) if KINDS[type(each)] == word]

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from kvnode.common.scheduling.tasks import spawn
 from kvnode.errors import KvnodeError
@@ -40,7 +40,7 @@ _BATCH_CPU_S: Final = 0.005
 
 
 @dataclass(frozen=True)
-class Addition(Generic[T]):
+class Addition[T]:
     """A new object."""
 
     puts: Sequence[AclPut]

@@ -378,7 +378,7 @@ class _Feed:
 
     # -- the stream -------------------------------------------------------------------------------
 
-    async def chunks(self) -> AsyncGenerator[bytes, None]:
+    async def chunks(self) -> AsyncGenerator[bytes]:
         """Yield the feed in chunks. It ends only with a ``compacted`` or ``cut`` event.
 
         Raises:
@@ -422,7 +422,7 @@ class _Feed:
         self._is_evicted = True
         self.close()
 
-    async def _generate(self) -> AsyncGenerator[bytes, None]:
+    async def _generate(self) -> AsyncGenerator[bytes]:
         feeds = self._feeds
         ready = False
         if self._wants_state:
@@ -524,7 +524,7 @@ class _Feed:
                 yield b"id: %d.%d\n" % (index, self._entry_sent)
             yield change.event
 
-    async def _initial_state(self) -> AsyncGenerator[bytes, None]:
+    async def _initial_state(self) -> AsyncGenerator[bytes]:
         """Yield all existing keys from one consistent view, and position the feed at that view's index.
 
         Raises:

@@ -162,7 +162,7 @@ def is_read_only(body: bytes) -> bool:
                     verb = _VERBS.get(JsonFields(value, "", kind).text("Verb"), _UNKNOWN)
                     if verb is _UNKNOWN or verb in WRITING_VERBS:
                         return False
-    except (ValueError, ApiError):
+    except ValueError, ApiError:
         return False
     return True
 

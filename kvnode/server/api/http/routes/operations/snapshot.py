@@ -15,7 +15,7 @@ import threading
 from collections.abc import AsyncGenerator, Callable, Generator, Iterator
 from contextlib import closing
 from functools import partial
-from typing import IO, Final, TypeVar, cast
+from typing import IO, Final, cast
 
 import structlog
 from prometheus_client import CollectorRegistry
@@ -127,8 +127,6 @@ _REPLACE_KEYS_ADVICE: Final = (
 )
 _REPLACED: Final = "the data was replaced while it was being saved"
 
-T = TypeVar("T")
-
 
 class SnapshotRoutes:
     """The handlers that save and restore snapshot archives."""
@@ -196,7 +194,7 @@ class SnapshotRoutes:
 
     async def _archive(
         self, request: Request, options: QueryOptions, *, secrets: bool
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Yield the response headers, and then the chunks of the archive."""
         if self._saving >= self._settings.uploads_max:
             raise Overloaded(f"{self._saving} snapshots are being saved")
@@ -225,9 +223,7 @@ class SnapshotRoutes:
         finally:
             self._saving -= 1
 
-    async def _measure(
-        self, state: Generator[bytes, None, None], engine: Engine
-    ) -> tuple[int, list[bytes]]:
+    async def _measure(self, state: Generator[bytes], engine: Engine) -> tuple[int, list[bytes]]:
         """Return the size of ``state.bin``, and its chunks if it has at most ``RETAINED_BYTES_MAX``."""
         size, retained = 0, []
         with closing(state):
@@ -416,7 +412,7 @@ def _restored(report: RestoreReport, *, with_body: bool) -> Response:
     return json_response(document, head=head)
 
 
-async def _in_thread(work: Callable[[], T], stop: threading.Event) -> T:
+async def _in_thread[T](work: Callable[[], T], stop: threading.Event) -> T:
     """Run ``work`` in a thread. On cancellation, set ``stop`` and wait, because it still uses open
     files.
     """

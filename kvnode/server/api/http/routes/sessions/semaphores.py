@@ -49,5 +49,5 @@ def _holders(view: View, raw: bytes) -> frozenset[str] | None:
         return None
     try:
         return frozenset(json.loads(pair.value)["Holders"] or ())
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return None

@@ -196,7 +196,7 @@ def _strings(request: Request) -> tuple[bytes, ...]:
         found = json.loads(request.body)
         if isinstance(found, list) and len(found) <= NAMES_MAX:
             return tuple(map(str.encode, found))
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         pass
     raise ApiError(400, f"the body must be a JSON array of at most {NAMES_MAX} strings")
 

@@ -563,14 +563,14 @@ async def begun(
     point: ResumePoint | None,
     query: bytes = b"",
     client: str = "",
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Open a feed on ``a/`` without a connection, so that it advances only when the test reads it."""
     one = feed_module._Feed(feeds, lambda: store, b"a/", point, client)
     await one.open(parse_options(query))
     return one.chunks()
 
 
-async def until_ready(chunks: AsyncGenerator[bytes, None]) -> list[Event]:
+async def until_ready(chunks: AsyncGenerator[bytes]) -> list[Event]:
     data = b""
     while b"event: ready" not in data:
         data += await anext(chunks)
@@ -651,7 +651,7 @@ async def test_event_ids_do_not_reveal_hidden_changes(
     assert reported == [(f"{index}.1", "a/1"), (str(index), "a/2")]
 
 
-async def stall(chunks: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+async def stall(chunks: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
     """Read up to the first chunk of the first key."""
     while b"Key" not in await anext(chunks):
         pass

@@ -107,7 +107,7 @@ async def test_monitor_streams_log_lines_until_the_client_disconnects(start: Sta
     lines: asyncio.Queue[bytes] = asyncio.Queue()
     closed = asyncio.Event()
 
-    async def follow(level: str, as_json: bool, *_: bool) -> AsyncGenerator[bytes, None]:
+    async def follow(level: str, as_json: bool, *_: bool) -> AsyncGenerator[bytes]:
         requested.append((level, as_json))
         try:
             while True:
