@@ -22,7 +22,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar, cast
 
 from kvnode.common.net.payloads import MALFORMED, Decoded, Parser, parser_of
 from kvnode.common.type_shapes import Positional, Repeated
@@ -54,7 +54,7 @@ class Audience(Enum):
     """The members, and only while this node is the leader."""
 
 
-class PeerMethod[Request, Response]:
+class PeerMethod(Generic[Request, Response]):  # noqa: UP046  # inferred variance would accept wrong requests
     """A method's name on the wire, its audience, its payload types and the feature that introduced it."""
 
     def __init__(
