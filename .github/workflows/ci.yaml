@@ -24,4 +24,9 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 26
+      # The Python of the tests' base image comes from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: sh .ci/run

@@ -1,7 +1,7 @@
 """Build the image and run the chart's pods as the kubelet would, but without Kubernetes.
 
 Podman uses separate storage under ``.cache``, so it shares nothing with the machine's containers.
-Instead of pulling the base image, ``mmdebstrap`` builds one with the same Python version and caches it.
+Instead of pulling the base image, ``mmdebstrap`` builds and caches one, with conda-forge's Python.
 Each pod has its own network namespace and an address on a bridge. The bridge is in another namespace,
 where dnsmasq resolves the headless Service. The namespaces are anonymous, so they disappear when their
 holder processes exit with the test.
@@ -19,6 +19,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -27,7 +28,7 @@ from tests.support.deployment.charts import ROOT, Object, environment, expanded,
 from tests.support.waiting import HANG_S, block_until
 
 STORE = ROOT / ".cache" / "podman"
-BASE = ROOT / ".cache" / "tools" / "base-forky.tar"
+BASE = ROOT / ".cache" / "tools" / "base-trixie-3.14.tar"
 BASE_NAME = "docker.io/library/python:3.14-slim"
 IMAGE = "localhost/kvnode:test"
 CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")
@@ -43,8 +44,8 @@ def lacks_containers() -> str:
     if sys.platform != "linux" or os.geteuid() != 0:
         return "containers need root on Linux"
     missing = [name for name in NEEDED if tool(name) is None]
-    if not BASE.exists() and tool("mmdebstrap") is None:
-        missing.append("mmdebstrap")
+    if not BASE.exists():
+        missing += [name for name in ("mmdebstrap", "micromamba") if tool(name) is None]
     if missing:
         return f"not installed: {', '.join(missing)}"
     if "overlay" not in Path("/proc/filesystems").read_text():
@@ -129,16 +130,7 @@ def _build_image(compiled: bool) -> None:
         _make_base()
         podman("import", "--quiet", str(BASE), BASE_NAME, timeout_s=300)
     build = ["build", "--format=docker", *build_options()]
-    argument = "COMPILED=false"
-    if compiled:  # unlike the real base image, ours has no Python headers
-        context, base = STORE / "headers", "localhost/python-headers:1"
-        context.mkdir(exist_ok=True)
-        (context / "Dockerfile").write_text(
-            f"FROM {BASE_NAME}\n"
-            "RUN apt-get update && apt-get install --yes --no-install-recommends python3.14-dev\n"
-        )
-        podman(*build, "--tag", base, str(context), timeout_s=600)
-        argument = f"BASE_IMAGE={base}"
+    argument = f"COMPILED={str(compiled).lower()}"
     done = podman(
         *build, "--build-arg", argument, "--tag", IMAGE, str(ROOT),
         check=False, timeout_s=2400 if compiled else 600,
@@ -157,15 +149,24 @@ def _make_base() -> None:
         return
     BASE.parent.mkdir(parents=True, exist_ok=True)
     part = BASE.with_suffix(".part.tar")
-    done = subprocess.run(
-        [str(tool("mmdebstrap")), "--quiet", "--variant=apt", "--aptopt=Acquire::Languages \"none\"",
-         "--include=python3.14-venv,ca-certificates",
-         '--customize-hook=ln -s /usr/bin/python3.14 "$1/usr/local/bin/python3"', "forky", str(part)],
-        env=dict(os.environ) | {"PATH": _PATH}, capture_output=True, text=True, check=False, timeout=600,
-    )  # fmt: skip
-    if done.returncode:
-        part.unlink(missing_ok=True)
-        pytest.skip(f"no base image: {done.stderr.strip().splitlines()[-1:]}")
+    with TemporaryDirectory() as folder:
+        # As in the real image, Python is in /usr/local, and trusts the system's certificates.
+        python = f"{folder}/python"
+        conda = [str(tool("micromamba")), "create", "--quiet", "--yes", "--always-copy", "--prefix", python,
+                 "--relocate-prefix=/usr/local", "--override-channels", "--channel=conda-forge",
+                 "python=3.14"]  # fmt: skip
+        debian = [str(tool("mmdebstrap")), "--quiet", "--variant=apt", "--include=ca-certificates",
+                  '--aptopt=Acquire::Languages "none"', f'--customize-hook=cp -a {python}/. "$1/usr/local"',
+                  f'--customize-hook=ln -sf {CERTIFICATES} "$1/usr/local/ssl/cacert.pem"',
+                  "trixie", str(part)]  # fmt: skip
+        for command in (conda, debian):
+            done = subprocess.run(
+                command, env=dict(os.environ) | {"PATH": _PATH}, capture_output=True, text=True,
+                check=False, timeout=600,
+            )  # fmt: skip
+            if done.returncode:
+                part.unlink(missing_ok=True)
+                pytest.skip(f"no base image: {done.stderr.strip().splitlines()[-1:]}")
     part.rename(BASE)
 
 
