@@ -21,7 +21,7 @@ Libraries    ``*.min.*``: CodeMirror, js-yaml, jsdiff and uPlot
 ``make check-ui`` checks the format, lint rules and JSDoc types of the files that begin with
 ``// @ts-check``. Begin every new file with that line.
 ``make editor`` generates the libraries and their licences from the npm packages listed in
-``packages/editor``. Run ``npm update`` there to upgrade them.
+``packages/editor``, and applies two patches to js-yaml. Run ``npm update`` there to upgrade them.
 ``python -m tests.server.api.ui.picture docs/page.png`` regenerates the screenshot in the README.
 
 Invariants
