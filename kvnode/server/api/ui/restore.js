@@ -159,7 +159,7 @@ async function write(batch) {
     /** @type {{ Errors: { OpIndex: number, What: string }[] }} */
     const { Errors } = JSON.parse(message);
     const messages = new Set(Errors.map(({ What }) => What));
-    if (reason !== "cas_failed") throw new Error([...messages].join("; "));
+    if (reason !== "cas_failed") throw new Error([...messages].join("; "), { cause: error });
     return Errors.map(({ OpIndex }) => batch[OpIndex]);
   }
 }
