@@ -29,8 +29,8 @@ PY_CONSUL_TESTS = TOOLS / "py_consul-1.8.0"
 """The unpacked source distribution, because the wheel has no tests."""
 NODE_CONSUL = "consul@2.0.1"
 NODE_CONSUL_MODULES = TOOLS / "node_consul-2.0.1"
-OIDC_PROVIDER = "oidc-provider@9.16.1"
-OIDC_PROVIDER_MODULES = TOOLS / "oidc_provider-9.16.1" / "node_modules"
+OIDC_PROVIDER = "oidc-provider@9.17.0"
+OIDC_PROVIDER_MODULES = TOOLS / "oidc_provider-9.17.0" / "node_modules"
 """ES modules find their dependencies only in a folder of this name."""
 GENERATORS = (
     "openapi-generator-cli==7.26.0",
