@@ -190,10 +190,13 @@ customElements.define("code-editor", CodeEditor);
 
 // Parses YAML, accepting application-specific tags such as `!Ref`.
 async function readYaml(text) {
-  await import("./js-yaml.min.js");
-  const { DEFAULT_SCHEMA, Type, loadAll } = globalThis.jsyaml;
-  const types = ["scalar", "sequence", "mapping"].map((kind) => new Type("!", { kind, multi: true }));
-  loadAll(text, null, { schema: DEFAULT_SCHEMA.extend(types) });
+  const yaml = await import("./js-yaml.min.js");
+  const mapTag = yaml.legacyMapTag; // the default rejects a collection as a key, as in `a: {{ placeholder }}`
+  const schema = yaml.CORE_SCHEMA.withTags(
+    mapTag, yaml.binaryTag, yaml.mergeTag, yaml.omapTag, yaml.pairsTag, yaml.setTag, yaml.timestampTag,
+    [yaml.strTag, yaml.seqTag, mapTag].map((tag) => ({ ...tag, tagName: "!", matchByTagPrefix: true })),
+  );
+  yaml.loadAll(text, { schema });
 }
 
 // Returns null for valid text. Otherwise returns the error's `reason` and its offset `at` (null if unknown).
