@@ -88,8 +88,13 @@ def run_tests(compiled: Path, tmp_path: Path, markers: str, *tests: str) -> None
 
 
 def test_package_tests_pass_on_the_compiled_build(compiled: Path, tmp_path: Path) -> None:
-    packages = ("raft", "disk", "transport", "replica", "store", "http", "acl", "auth", "tls")
-    folders = [f"tests/{package}" for package in (*packages, "dns", "backup/archive")]
+    packages = {
+        "server/core": ("raft", "store", "acl"),
+        "server/replication": ("disk", "transport", "replica"),
+        "server/api": ("http", "auth", "dns", "backup/archive"),
+        "common": ("tls",),
+    }
+    folders = [f"tests/{group}/{name}" for group, names in packages.items() for name in names]
     run_tests(compiled, tmp_path, "not (slow or integration or soak)", *folders)
 
 
