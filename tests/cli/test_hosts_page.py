@@ -27,7 +27,7 @@ from tests.support.waiting import HANG_S, block_until
 
 ROOT = Path(__file__).parents[2]
 HOSTS = {f"n{i}.example": f"127.0.0.{i + 1}" for i in (1, 2, 3, 4)}
-NEEDS_ROOT = ("python3 -m venv", "ln -s", "useradd", "chgrp", "systemctl")
+NEEDS_ROOT = ("python3.14 -m venv", "ln -s", "useradd", "chgrp", "systemctl")
 LOAD_BALANCER = "localhost"
 APPLICATION_RULES = " ".join(
     f'{kind}_prefix "{prefix}" {{ policy = "write" }}'

@@ -151,7 +151,7 @@ def boot(folder: Path, files: dict[str, str], network: str = "unshare --net") ->
     with cgroup(folder.name) as path:
         enter = f'echo $$ > {path}/cgroup.procs && exec {unshare} sh "$@"'
         with subprocess.Popen(
-            ["sh", "-c", enter, "sh", script, folder, sys.base_prefix]
+            ["sh", "-c", enter, "sh", script, folder, os.path.realpath(sys.base_prefix)]
         ) as process:
             try:
                 booted = Host(int(block_until(lambda: _init_of(path), "systemd has started")))
