@@ -16,7 +16,7 @@ _SLOW_DOWN = b"<Error><Code>SlowDown</Code><Message>Reduce your request rate</Me
 
 
 class S3Proxy(ThreadingHTTPServer):
-    """Forwards signed requests unchanged, except that it rejects bulk deletes.
+    """Forwards signed requests unchanged, except that it rejects bulk deletes and drops encrypted uploads.
 
     In listings, a path segment ``-`` becomes an empty segment, which a server that stores files cannot hold.
     """
@@ -72,6 +72,8 @@ class _Handler(BaseHTTPRequestHandler):
         if self.server.slow_downs:
             self.server.slow_downs -= 1
             return 503, [], _SLOW_DOWN
+        if "x-amz-server-side-encryption" in self.headers:  # rclone rejects it, and it is signed
+            return 200, [("ETag", '"encrypted"')], b""
         if "?delete" in self.path:
             return 501, [], _NOT_IMPLEMENTED
         with closing(http.client.HTTPConnection(self.server.upstream)) as connection:
