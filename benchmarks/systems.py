@@ -15,6 +15,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import urllib.error
 import urllib.request
 import uuid
 from abc import ABC, abstractmethod
@@ -50,8 +51,18 @@ def call(method: str, url: str, body: bytes = b"", timeout_s: float = 10.0) -> b
         OSError: The connection failed or timed out, or the status is 400 or above.
     """
     request = urllib.request.Request(url, data=body or None, method=method)
-    with urllib.request.urlopen(request, timeout=timeout_s) as response:
-        return bytes(response.read())
+    return _send(request, timeout_s)
+
+
+def _send(
+    request: urllib.request.Request, timeout_s: float, tls: ssl.SSLContext | None = None
+) -> bytes:
+    try:
+        with urllib.request.urlopen(request, timeout=timeout_s, context=tls) as response:
+            return bytes(response.read())
+    except urllib.error.HTTPError as error:
+        error.close()  # it holds the connection
+        raise
 
 
 def executable(name: str) -> str:
@@ -187,8 +198,7 @@ class Cluster(ABC):
         body = None if document is None else json.dumps(document).encode()
         headers = {"X-Consul-Token": self.management_token} if self.management_token else {}
         request = urllib.request.Request(self.url(node) + path, body, headers, method=method)
-        with urllib.request.urlopen(request, timeout=30, context=self._tls) as response:
-            return json.load(response)
+        return json.loads(_send(request, 30, self._tls))
 
     def _find_leader(self) -> int | None:
         """Return the leader, or None unless all nodes report the same one.
