@@ -91,8 +91,8 @@ TABLES = {
         [
             Row("start_ms", "`agent -dev` until its first write, by the clock"),
             Row("command_ms", "`catalog services`"),
-            Row("plan_ms", "Plan and apply 5N keys, beside `consul kv import`"),
-            Row("delete_tree_ms", "Delete them, on the server"),
+            Row("plan_ms", "Plan and apply 2N keys, beside `consul kv import`"),
+            Row("delete_tree_ms", "Delete 5N keys, on the server"),
             Row("registration_kib", "A registration after 5N quick ones, KiB written"),
             Row("acl_apply_ms", "`acl apply` of N policies and tokens"),
             Row("acl_dry_run_ms", "Its dry run, beside Consul's writes"),

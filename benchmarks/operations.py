@@ -40,6 +40,8 @@ ROUNDS = 3
 _LOGINS = 100
 _REGISTRATIONS = 10
 _KEYS_PER_OBJECT = 5
+_PLANNED_PER_OBJECT = 2
+"""Fewer than all keys, because a plan has at most 5,000 changes."""
 _INSTANCES_PER_OBJECT = 2
 _HOSTS = 200
 _PREFIX = "config/"
@@ -97,12 +99,15 @@ class Operations:
     def _plan(self) -> Costs:
         kvnode, consul = self._kvnode, self._consul
         pairs = [{"key": key, "value": b64(text.encode())} for key, text in self._values.items()]
+        planned = self._size * _PLANNED_PER_OBJECT
         for node in (kvnode, consul):
-            (node.directory / "keys.json").write_text(json.dumps(pairs))
+            (node.directory / "keys.json").write_text(json.dumps(pairs[:planned]))
         ours = kvnode.cost_ms(*KVNODE, "kv", "import", "--out=keys.plan", "@keys.json")
         ours += kvnode.cost_ms(*KVNODE, "kv", "apply", "keys.plan")
         reference = consul.cost_ms(*consul_command(), "kv", "import", "@keys.json")
         for node in (kvnode, consul):
+            rest = ({"Verb": "set", "Key": p["key"], "Value": p["value"]} for p in pairs[planned:])
+            node.transact({"KV": operation} for operation in rest)
             _require(len(node.send("GET", f"/v1/kv/{_PREFIX}?keys")) == len(pairs), "the import")
         return ours, reference
 
