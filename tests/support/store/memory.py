@@ -116,6 +116,7 @@ class MemoryEngine:
 
     __slots__ = ("_closed", "_copy", "_disk", "_rows", "get")
     is_settled = True
+    waits_for_space = False
 
     def __init__(self, disk: MemoryDisk | None = None) -> None:
         """Load the contents of ``disk``. Without a disk, the engine is empty and nothing survives a

@@ -32,6 +32,7 @@ def apply_entries(
     first: int,
     digests: list[int],
     rows_max: int,
+    bytes_max: int,
     spill_bytes: int,
     create_scratch: Callable[[], Scratch],
 ) -> Steps[list[Result]]:
@@ -44,6 +45,7 @@ def apply_entries(
         first: The log index that the first entry must have.
         digests: A ring buffer, by log index, that receives the digest after each entry.
         rows_max: See ``Batch.is_full``.
+        bytes_max: See ``Batch.is_full``.
         spill_bytes: An entry's writes are moved to a temporary file whenever they exceed this size.
         create_scratch: Creates that file.
 
@@ -52,7 +54,7 @@ def apply_entries(
     """
     results: list[Result] = []
     for index, command in entries:
-        if batch.is_full(rows_max):
+        if batch.is_full(rows_max, bytes_max):
             break
         if results and not len(results) % ENTRIES_PER_STEP:
             yield

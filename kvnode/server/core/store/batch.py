@@ -185,6 +185,7 @@ class Batch:
         "overlay",
         "precomputed",
         "quotas",
+        "recorded_bytes",
         "recording",
         "session_index",
         "sessions",
@@ -252,8 +253,10 @@ class Batch:
         self.quotas = quotas
         self.usage: Usage = {}
         """The current entry's effect on the quotas, which ``end_entry`` stores."""
-        self.handled_bytes = 0
-        """The size of the records that were passed to ``put``, and of the results of transactions."""
+        self.handled_bytes = self.recorded_bytes = 0
+        """The size of the records that were passed to ``put`` and of the results of transactions, and the
+        size of the records that were copied to the history.
+        """
         self.open_fork: Batch | None = None
         """The fork that the current entry writes to."""
         self.spill: Spill | None = None
@@ -265,10 +268,15 @@ class Batch:
         self.deleted: bytes | None = None
         """A prefix of every key that the current entry has deleted, or None if it has deleted none."""
 
-    def is_full(self, rows_max: int) -> bool:
-        """Whether no further entry may be started. A short entry can rewrite or return large values."""
+    def is_full(self, rows_max: int, bytes_max: int) -> bool:
+        """Whether no further entry may be started.
+
+        A short entry can rewrite or return large values, or copy them to the history. ``rows_max`` limits the
+        time that this takes, and ``bytes_max`` the disk space.
+        """
         weight = len(self.overlay) + self.handled_bytes // _BYTES_PER_ROW
-        return weight > rows_max or self.spill is not None
+        size = self.handled_bytes + self.recorded_bytes
+        return weight > rows_max or size > bytes_max or self.spill is not None
 
     def memory_bytes(self) -> int:
         """Estimate the memory of the overlay. Only the rows that are new since the last call are examined."""
@@ -370,6 +378,7 @@ class Batch:
         if part.spill is not None:
             self._adopt_spill(part.spill, part.staged_rows is not None)
         self.handled_bytes += part.handled_bytes
+        self.recorded_bytes += part.recorded_bytes
         if self.overlay:
             self.overlay.update(part.overlay)
         else:
@@ -552,6 +561,7 @@ class Batch:
         if self.history_bytes + size > self._history_bytes_max or index <= self.history_floor:
             return False
         self._write_change(raw, cause, old)
+        self.recorded_bytes += size
         self.history_rows += 1
         self.history_bytes += 2 * len(raw) + _REVISION_BYTES + size + CHANGE_OVERHEAD
         return True

@@ -203,6 +203,11 @@ class Engine(ReadableEngine, Protocol):
         """
         ...
 
+    @property
+    def waits_for_space(self) -> bool:
+        """Whether ``settle`` cannot finish until more space is free."""
+        ...
+
     def settle(self) -> None:
         """Run one step of rewriting patched rows or of freeing replaced ones. Slow; any thread may call it.
 

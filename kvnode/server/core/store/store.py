@@ -204,6 +204,7 @@ class Store(ReadableStore):
         entries: Sequence[tuple[int, Command | None]],
         rows_max: int = sys.maxsize,
         stamps: dict[int, bytes] | None = None,
+        bytes_max: int = sys.maxsize,
     ) -> Steps[list[Result]]:
         """Like ``apply_batch``, but in steps, so that the event loop is not blocked.
 
@@ -211,8 +212,8 @@ class Store(ReadableStore):
         in the following steps. No other batch may be applied until the last step. If the steps are
         abandoned before the commit, nothing has changed.
 
-        The batch ends with the entry that takes it above ``rows_max`` rows. Later entries get no
-        result. ``entries`` must not be empty.
+        The batch ends with the entry that takes it above ``rows_max`` or ``bytes_max`` (``Batch.is_full``).
+        Later entries get no result. ``entries`` must not be empty.
         """
         if not self.engine.is_settled:
             yield from self.settling()
@@ -224,7 +225,8 @@ class Store(ReadableStore):
             batch.precomputed = precomputed.apply_to
         self._ring_last = entries[-1][0]
         results = yield from apply_entries(
-            batch, entries, stamps or {}, first, self._ring, rows_max, SPILL_BYTES, self._create_scratch
+            batch, entries, stamps or {}, first, self._ring, rows_max, bytes_max, SPILL_BYTES,
+            self._create_scratch,
         )  # fmt: skip
         if precomputed is not None and precomputed.has_overflowed_history(batch):
             self.discard_precomputed()

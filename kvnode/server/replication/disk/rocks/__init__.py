@@ -17,6 +17,7 @@ The other modules:
 - ``bursts`` writes large values only once while many of them arrive.
 - ``scratch`` holds the writes of a batch that outgrows memory, and ``patches`` limits its disk space.
 - ``bulk`` loads a snapshot, and ``reclaim`` frees the space of deleted and overwritten rows.
+- ``headroom`` makes writes wait before they use the space that compactions need.
 - ``erasure`` removes purged values from every file, and ``small_files`` finds files to merge.
 - ``row_cache`` caches individual keys in the spare memory that ``memory`` finds.
 - ``deleted_ranges`` lets scans skip deleted rows.

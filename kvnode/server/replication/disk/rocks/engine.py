@@ -21,7 +21,6 @@ has the newest applied index but a hole in the middle. ``Milestones`` detects th
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
@@ -29,7 +28,7 @@ from itertools import islice
 from operator import itemgetter
 from pathlib import Path
 from threading import Lock
-from time import perf_counter, sleep
+from time import perf_counter
 from typing import Any, Final
 
 from rocksdict import DbClosedError, IngestExternalFileOptions, ReadOptions, WriteBatch
@@ -53,13 +52,13 @@ from kvnode.server.replication.disk.rocks.erasure import erase
 from kvnode.server.replication.disk.rocks.errors import (
     FILE_IS_MISSING,
     OnCorrupt,
-    background_failures,
     check_background,
     ignore_corruption,
     translate,
     translating,
 )
 from kvnode.server.replication.disk.rocks.file_check import check_records, truncate_torn_manifests
+from kvnode.server.replication.disk.rocks.headroom import SWEEP_BUFFERS, Headroom
 from kvnode.server.replication.disk.rocks.iterators import read_rows, seek
 from kvnode.server.replication.disk.rocks.lock import open_anywhere
 from kvnode.server.replication.disk.rocks.lost_files import LostFiles, data_files, manifest_files
@@ -91,9 +90,7 @@ from kvnode.server.replication.disk.rocks.priority import lower_compaction, yiel
 from kvnode.server.replication.disk.rocks.reclaim import (
     backlog_bytes,
     is_compacting,
-    level_0_compaction_bytes,
     readers_retain_files,
-    retained_bytes,
     rewrite,
     run_step,
 )
@@ -115,23 +112,8 @@ TABLE_BYTES: Final = 4 * 1024 * 1024
 """A batch of this size is written as an SST file, because a write would hold the GIL for about 50 ms."""
 TABLE_NAME: Final = "batch"
 """The name prefix of SST files that are being written. RocksDB ignores these files."""
-_SWEEP_BUFFERS: Final = 11
-"""With less free space than this many write buffers, later batches wait for a sweep. A node rejects the
-writes that add data well before that.
-"""
-_LEVEL_0_MARGIN_BUFFERS: Final = 8
-"""Batches also wait if compacting level 0 would leave less than this many write buffers, which cover
-unflushed writes and the next batch. Once that compaction no longer fits, nothing can free any space.
-"""
 _MERGE_BATCH_BYTES: Final = 256 * 1024
 """Patched rows are rewritten in batches of this size, because a write holds the GIL."""
-_MERGE_SWEEP_BUFFERS: Final = 32
-"""With less free space than this many write buffers, a merge frees the rows that each step has replaced."""
-_MERGE_BUFFERS_MIN: Final = 8
-"""With less free space than this many write buffers, a merge waits, because a sweep needs the rest.
-Files that a long read retains count for up to half, so that a snapshot stream reaches its own limit and ends.
-"""
-_SPACE_WAIT_S: Final = 0.05
 _LOG_HEADER_BYTES: Final = 7
 
 
@@ -266,20 +248,14 @@ class RocksEngine:
         self._can_link = True
         self._merge_from = PATCHES
         """The first patch that is not known to be merged."""
-        self._sweep: bytes | None = None
-        """The position of the sweep that ``settle`` is running, if any."""
-        self._is_sweep_for_level_0 = False
-        """Whether that sweep ends as soon as the compaction of level 0 fits again."""
-        self._failures_before_sweep = 0
         self.writes = 0
         self.snapshots: set[RocksSnapshot] = set()
         self._deleted_ranges = DeletedRanges()
         self.row_cache = RowCache(spare_bytes(config.recent_keys_bytes))
         self._db: Any = _CLOSED
         self._bursts = Bursts(path, self._buffer_bytes)
-        self._lost_files = LostFiles(
-            path, f"{TABLE_NAME}-lost", _SWEEP_BUFFERS * self._buffer_bytes
-        )
+        self._headroom = Headroom(path, self._buffer_bytes, self.reclaim)
+        self._lost_files = LostFiles(path, f"{TABLE_NAME}-lost", SWEEP_BUFFERS * self._buffer_bytes)
         try:
             if not create:
                 check_records(path)
@@ -296,7 +272,7 @@ class RocksEngine:
                 raise
             raise translate(error, f"the state engine in {path} could not be opened") from error
         lower_compaction()
-        self._bursts.database = self._db
+        self._bursts.database = self._headroom.database = self._db
         self._milestones = Milestones(self._buffer_bytes, newest)
         self._milestones.suffix = suffix
         self.has_patches = suffix == HAS_PATCHES
@@ -435,22 +411,8 @@ class RocksEngine:
             self._check_space()
 
     def _check_space(self) -> None:
-        """Start a sweep if space is short. Short entries can rewrite keys faster than RocksDB compacts."""
         self._unchecked_bytes = 0
-        free = shutil.disk_usage(self.path).free
-        if free < _SWEEP_BUFFERS * self._buffer_bytes:
-            self._begin_sweep()
-        elif self._sweep is None and not self._level_0_fits(free):
-            self._begin_sweep(is_for_level_0=True)
-
-    def _level_0_fits(self, free: int) -> bool:
-        margin = _LEVEL_0_MARGIN_BUFFERS * self._buffer_bytes
-        return level_0_compaction_bytes(self._db) + margin <= free
-
-    def _begin_sweep(self, *, is_for_level_0: bool = False) -> None:
-        self._is_sweep_for_level_0 = is_for_level_0
-        self._failures_before_sweep = background_failures(self._db)
-        self._sweep = b""
+        self._headroom.check()
 
     def _update_caches(self, batch: Collection[Write]) -> None:
         self._deleted_ranges.update(batch)
@@ -563,7 +525,12 @@ class RocksEngine:
     @property
     def is_settled(self) -> bool:
         """See ``Engine``."""
-        return not (self.has_patches or self._bursts.must_resume_log) and self._sweep is None
+        return not (self.has_patches or self._bursts.must_resume_log or self._headroom.must_sweep)
+
+    @property
+    def waits_for_space(self) -> bool:
+        """See ``Engine``."""
+        return self._headroom.lacks_space
 
     def settle(self) -> None:
         """Finish a burst, or run one step of a sweep or of merging the patches; see ``Engine``.
@@ -571,41 +538,22 @@ class RocksEngine:
         A merge alternates between rewriting one write buffer of rows and, if space is short, a sweep that
         frees the replaced rows. The patches are removed at the end, so a restart begins again.
         """
+        if self._closed:
+            return
         with translating(self.failed, "written"):
             if self._bursts.must_resume_log:
                 self._bursts.resume_log()
-            elif self._sweep is not None:
-                self._sweep = self._continue_sweep(self._sweep)
+            elif self._headroom.must_sweep:
+                self._headroom.continue_sweep()
             else:
                 self._continue_merge()
 
-    def _continue_sweep(self, after: bytes) -> bytes | None:
-        """Return the next position, or None if the sweep is complete or cannot get the space for its step."""
-        if self._closed:
-            return None
-        was_compacting = is_compacting(self._db)
-        free = shutil.disk_usage(self.path).free
-        if self._is_sweep_for_level_0 and self._level_0_fits(free):
-            return None
-        position = self.reclaim(after, free - self._buffer_bytes)
-        if position != after:
-            return position
-        if was_compacting and background_failures(self._db) == self._failures_before_sweep:
-            sleep(_SPACE_WAIT_S)  # that compaction returns the space that it is using
-            return after
-        return None
-
     def _continue_merge(self) -> None:
-        free = shutil.disk_usage(self.path).free
-        buffer = self._buffer_bytes
-        needed = _MERGE_BUFFERS_MIN * buffer
-        if free + min(retained_bytes(self._db), needed // 2) < needed:
-            sleep(_SPACE_WAIT_S)  # for a long read that retains files, or for an operator
-        else:
-            self._rewrite_patched_rows(buffer)
-        is_behind = self.backlog_bytes() > 0  # further writes would make RocksDB stall them
-        if self.has_patches and (is_behind or free < _MERGE_SWEEP_BUFFERS * buffer):
-            self._begin_sweep()
+        if self._headroom.admit_merge():
+            self._rewrite_patched_rows(self._buffer_bytes)
+        if self.has_patches:
+            # If compactions are overdue, further writes would make RocksDB stall them.
+            self._headroom.check_merge(is_behind=self.backlog_bytes() > 0)
 
     def _rewrite_patched_rows(self, bytes_max: int) -> None:
         """Rewrite about ``bytes_max`` bytes of rows. After the last one, remove all patches."""
@@ -819,7 +767,8 @@ class RocksEngine:
         for snapshot in list(self.snapshots):
             snapshot.close()
         self.row_cache.close()
-        database, self._db, self._bursts.database = self._db, _CLOSED, _CLOSED
+        database = self._db
+        self._db = self._bursts.database = self._headroom.database = _CLOSED
         with suppress(Exception):
             database.close()
         # If the flush failed, the database is still open. Dropping the last reference closes it.

@@ -96,9 +96,8 @@ def compaction_bytes(database: Any, first: bytes, last: bytes, file_bytes: int) 
                 each for each in below if each.first <= file.last and file.first <= each.last
             ]
             needed.append(file.size + _size(overlap))
-    if newest := [file for file in upper if not file.level]:  # level 0 is compacted as a whole
-        base = database.property_int_value("rocksdb.base-level")
-        needed.append(_size(newest) + _size([file for file in files if file.level == base]))
+    if any(not file.level for file in upper):
+        needed.append(level_0_input_bytes(database, files))
     return min(max(needed), _size(files))
 
 
@@ -131,19 +130,23 @@ def is_compacting(database: Any) -> bool:
     return bool(database.property_int_value("rocksdb.num-running-compactions"))
 
 
-def level_0_compaction_bytes(database: Any) -> int:
-    """Return the size of the next compaction of level 0, accurate to 1 MiB.
+def level_0_input_bytes(database: Any, files: list[TableFile]) -> int:
+    """Return the size of the next compaction of level 0, given the live files.
 
     It rewrites level 0 and the next level as a whole, and no option limits its size.
     """
-    rows = database.property_value("rocksdb.levelstats").splitlines()[2:]  # level, files, MiB
     base = database.property_int_value("rocksdb.base-level")
-    return sum(int(rows[level].split()[2]) << 20 for level in (0, base))
+    return _size([file for file in files if file.level in (0, base)])
 
 
 def backlog_bytes(database: Any, file_bytes: int) -> int:
-    """Return the size of the next compaction of level 0 if that has fallen behind, and otherwise 0."""
-    size = level_0_compaction_bytes(database)
+    """Return ``level_0_input_bytes`` if that compaction has fallen behind, and otherwise 0.
+
+    This is polled, so it reads RocksDB's summary instead of listing the files. It is accurate to 1 MiB.
+    """
+    rows = database.property_value("rocksdb.levelstats").splitlines()[2:]  # level, files, MiB
+    base = database.property_int_value("rocksdb.base-level")
+    size = sum(int(rows[level].split()[2]) << 20 for level in (0, base))
     return size if size > 2 * COMPACTION_FILES * file_bytes else 0
 
 

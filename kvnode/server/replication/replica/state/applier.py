@@ -167,7 +167,9 @@ class Applier:
             node.wake()
 
     def _note_progress(self) -> None:
-        """Keep reads waiting while long work advances. They still time out if the disk hangs."""
+        """Keep reads waiting while long work advances. They still time out if the disk hangs or is full."""
+        if self._node.store.engine.waits_for_space:
+            return
         now = self._node.scheduler.time()
         if self._extend_reads_at is None:
             self._extend_reads_at = now + LONG_WORK_S
@@ -253,8 +255,10 @@ class Applier:
             # Do this first, so that sessions created in this batch are checked against the new members.
             for listener in self._node.events.applying_membership:
                 listener()
+        # The engine checks its free space only between batches, with a margin of a few write buffers.
+        bytes_max = self._node.settings.write_buffer_bytes // 2
         while batch:
-            results = yield from store.applying(batch, BATCH_ROWS_MAX, self._stamps)
+            results = yield from store.applying(batch, BATCH_ROWS_MAX, self._stamps, bytes_max)
             if pending.has_proposed:
                 for entry, result in zip(committed, results, strict=False):
                     pending.applied(entry.index, entry.term, result)

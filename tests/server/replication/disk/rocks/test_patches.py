@@ -21,6 +21,7 @@ from kvnode.server.core.store.commands.history import TrimHistory
 from kvnode.server.core.store.commands.kv import KvSet
 from kvnode.server.core.store.commands.sessions import KvPut, PutMode, SessionCreate, SessionDestroy
 from kvnode.server.core.store.store import Store
+from kvnode.server.replication.disk.rocks import headroom
 from kvnode.server.replication.disk.rocks.engine import RocksEngine
 from tests.support.released_volumes import names, unpack
 from tests.support.store.applying import apply, rows
@@ -237,3 +238,25 @@ def test_row_that_is_too_short_for_its_patch_is_reported_once(
         with pytest.raises(CorruptLog, match="does not match its patch") as raised:
             use(reopened)
     assert reported == [raised.value]
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(("retained_buffers", "must_wait"), [(0, True), (20, False)])
+def test_merge_leaves_the_space_to_compact_level_0(
+    store: Store, monkeypatch: pytest.MonkeyPatch, retained_buffers: int, must_wait: bool
+) -> None:
+    """Space that a long read retains will be free again, so it is no reason to wait."""
+    engine, buffer = store.engine, CONFIG.write_buffer_bytes
+    engine._db.set_options({"disable_auto_compactions": "true"})
+    for number in range(6):
+        engine.write([(b"filler", random.Random(number).randbytes(buffer))])
+        engine._db.flush()
+    apply(store, END)
+    with monkeypatch.context() as short:
+        leave_free(short, 9 * buffer)
+        short.setattr(headroom, "retained_bytes", lambda _: retained_buffers * buffer)
+        writes = engine.writes
+        engine.settle()
+        assert (engine.writes == writes, engine.waits_for_space) == (must_wait, must_wait)
+    finish(store.settling())
+    assert not engine.waits_for_space

@@ -10,13 +10,22 @@ from types import SimpleNamespace
 import pytest
 
 from kvnode.server.config import Config
-from kvnode.server.replication.disk.rocks import engine as engine_module
+from kvnode.server.replication.disk.rocks import headroom
 from kvnode.server.replication.disk.rocks.generations import RocksEngineFactory
 from kvnode.server.replication.disk.rocks.reclaim import live_files
 
 pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 BUFFER = 256 << 10
 KEYS = 48
+
+
+@pytest.fixture(autouse=True)
+def clock(monkeypatch):
+    """Let time pass only while the engine waits."""
+    clock = SimpleNamespace(now=1000.0)
+    monkeypatch.setattr(headroom, "monotonic", lambda: clock.now)
+    monkeypatch.setattr(headroom, "sleep", lambda s: setattr(clock, "now", clock.now + s))
+    return clock
 
 
 @pytest.fixture
@@ -30,6 +39,10 @@ def engine(tmp_path):
 def rewrite(engine, key):
     engine.write([(b"%02d" % key, os.urandom(BUFFER))])
     engine._db.flush()
+
+
+def level_0_bytes(engine):
+    return sum(file.size for file in live_files(engine._db) if not file.level)
 
 
 def limit_volume(monkeypatch, free):
@@ -48,7 +61,7 @@ def test_level_0_never_outgrows_the_free_space(engine, monkeypatch, spare_buffer
     has_waited = False
     for key in range(KEYS):
         rewrite(engine, key)
-        assert sum(file.size for file in live_files(engine._db) if not file.level) < free()
+        assert level_0_bytes(engine) < free()
         while not engine.is_settled:
             has_waited = True
             engine.settle()
@@ -58,13 +71,37 @@ def test_level_0_never_outgrows_the_free_space(engine, monkeypatch, spare_buffer
 @pytest.mark.parametrize("ending", ["is_compacting", "background_failures"])
 def test_sweep_waits_for_a_running_compaction_until_it_ends_or_fails(engine, monkeypatch, ending):
     limit_volume(monkeypatch, lambda: BUFFER)
-    monkeypatch.setattr(engine_module, "is_compacting", lambda _: True)
+    monkeypatch.setattr(headroom, "is_compacting", lambda _: True)
     rewrite(engine, 0)
-    engine.settle()
+    for _ in range(20):
+        engine.settle()
     assert not engine.is_settled
-    monkeypatch.setattr(engine_module, ending, lambda _: int(ending == "background_failures"))
-    engine.settle()
+    monkeypatch.setattr(headroom, ending, lambda _: int(ending == "background_failures"))
+    for _ in range(10):
+        if not engine.is_settled:
+            engine.settle()
     assert engine.is_settled
+
+
+def test_sweep_waits_for_the_space_of_a_compaction_that_has_just_ended(engine, monkeypatch):
+    limit_volume(monkeypatch, lambda: BUFFER)
+    rewrite(engine, 0)
+    with monkeypatch.context() as running:
+        running.setattr(headroom, "is_compacting", lambda _: True)
+        engine.settle()
+    engine.settle()
+    limit_volume(monkeypatch, lambda: 10 * BUFFER)
+    while not engine.is_settled:
+        engine.settle()
+    assert not level_0_bytes(engine)
+
+
+def test_sweep_without_space_does_not_delay_batches(engine, monkeypatch, clock):
+    limit_volume(monkeypatch, lambda: BUFFER)
+    rewrite(engine, 0)
+    began = clock.now
+    engine.settle()
+    assert (engine.is_settled, clock.now) == (True, began)
 
 
 def test_batches_wait_only_until_level_0_fits_again(engine, monkeypatch):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.errors import Timeout
+from kvnode.server.core.store.commands.kv import KvDelete, KvSet
 from kvnode.server.core.store.commands.sessions import SessionDestroy
 from kvnode.server.replication.replica.facade import Consistency
 from tests.server.replication.replica.clocks.sessions import A, B, create, done, renew, submit
@@ -85,3 +86,37 @@ def test_read_waits_for_long_work_unless_it_hangs(steps_left: list[None], is_hun
             leader.worker.release()
     assert read.calls == 1
     assert isinstance(read.error, Timeout) if is_hung else read.error is None
+
+
+def test_read_times_out_while_the_engine_waits_for_space(
+    steps_left: list[None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = SimulatedCluster(1)
+    leader = cluster.found().led_by(0)
+    monkeypatch.setattr(MemoryEngine, "waits_for_space", True)
+    leader.worker.hold = True
+    steps_left += [None] * 100
+    leader.write(b"key")
+    cluster.run(0.5)
+    leader.replica.read(Consistency.CONSISTENT, read := Completion())
+    for _ in range(25):
+        cluster.run(1)
+        leader.worker.release()
+    assert isinstance(read.error, Timeout)
+
+
+@pytest.mark.parametrize(("buffer_bytes", "batches"), [(100_000, 12), (16 << 20, 1)])
+def test_batch_copies_at_most_half_a_write_buffer_to_the_history(
+    buffer_bytes: int, batches: int
+) -> None:
+    """Otherwise one batch could fill a small volume before the engine checks its free space."""
+    cluster = SimulatedCluster(1, write_buffer_bytes=buffer_bytes)
+    leader = cluster.found().led_by(0)
+    keys = [b"%d" % number for number in range(12)]
+    for key in keys:
+        done(cluster, leader.submit(KvSet(key, bytes(60_000))))
+    counts: set[int] = set()
+    leader.replica.node.events.applied.append(lambda _: counts.add(leader.replica.store.count()))
+    deletes = [leader.submit(KvDelete(key)) for key in keys]
+    cluster.until(lambda: all(each.calls for each in deletes))
+    assert len(counts - {len(keys)}) == batches

@@ -1,0 +1,130 @@
+"""Makes writes wait for a sweep before they use the space that compactions need (RC-70).
+
+Short entries can rewrite keys faster than RocksDB compacts, and its compaction of level 0 cannot be split.
+Once that compaction no longer fits, nothing can free any space.
+
+Invariant: a write begins only if that compaction would fit afterwards. The exception is a volume on which a
+sweep cannot run anyway, because another program or a long read has the space. Batches continue there, since
+they may be deletes.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+from time import monotonic, sleep
+from typing import Any, Final
+
+from kvnode.server.replication.disk.rocks.errors import background_failures
+from kvnode.server.replication.disk.rocks.reclaim import (
+    is_compacting,
+    level_0_input_bytes,
+    live_files,
+    retained_bytes,
+)
+
+SWEEP_BUFFERS: Final = 11
+"""With less free space than this many write buffers, later batches wait for a whole sweep. A node rejects the
+writes that add data well before that.
+"""
+_MARGIN_BUFFERS: Final = 8
+"""The write buffers that the compaction of level 0 must leave free. They cover three unflushed buffers, and
+the writes until the next check. Those count twice, because they also enlarge the compaction.
+"""
+_MERGE_SWEEP_BUFFERS: Final = 32
+"""With less free space than this many write buffers, a merge frees the rows that each step has replaced."""
+_WAIT_S: Final = 0.05
+_RELEASE_S: Final = 0.25
+"""The space of the files that a compaction has replaced can take this long to show as free."""
+
+
+class Headroom:
+    """Tracks whether one engine must sweep before its next write.
+
+    Attributes:
+        database: The engine's RocksDB handle, once that is open.
+        lacks_space: Whether a merge step was refused, and no sweep has advanced since.
+    """
+
+    def __init__(
+        self, path: Path, buffer_bytes: int, reclaim: Callable[[bytes, int], bytes | None]
+    ) -> None:
+        """``reclaim`` is ``RocksEngine.reclaim``."""
+        self.database: Any = None
+        self.lacks_space = False
+        self._path = path
+        self._buffer_bytes = buffer_bytes
+        self._reclaim = reclaim
+        self._position: bytes | None = None
+        """The position of the running sweep, if any."""
+        self._is_for_level_0 = False
+        """Whether that sweep ends as soon as the compaction of level 0 fits again."""
+        self._failures_before = 0
+        self._compacted_at = 0.0
+
+    @property
+    def must_sweep(self) -> bool:
+        """Whether ``continue_sweep`` must be called before the next write."""
+        return self._position is not None
+
+    def check(self) -> None:
+        """Begin a sweep if space is short. Call this after every half write buffer."""
+        free = self._free()
+        if free < SWEEP_BUFFERS * self._buffer_bytes:
+            self._begin_sweep()
+        elif not self.must_sweep and not self._level_0_fits(free):
+            self._begin_sweep(is_for_level_0=True)
+
+    def continue_sweep(self) -> None:
+        """Run the next step. The sweep ends early if no compaction will return the space for that step."""
+        after = self._position
+        assert after is not None, "no sweep is running"
+        was_compacting = is_compacting(self.database)
+        free = self._free()
+        if self._is_for_level_0 and self._level_0_fits(free):
+            self._position = None
+            return
+        self._position = self._reclaim(after, free - self._buffer_bytes)
+        has_failed = background_failures(self.database) != self._failures_before
+        if self._position != after or (was_compacting and not has_failed):
+            self._compacted_at = monotonic()
+        if self._position == after:
+            if monotonic() < self._compacted_at + _RELEASE_S:
+                sleep(_WAIT_S)
+            else:
+                self._position = None
+        elif self.must_sweep:
+            self.lacks_space = False
+
+    def admit_merge(self) -> bool:
+        """Return whether a write buffer of patched rows may be rewritten. If not, wait briefly.
+
+        Files that a long read retains will be freed. They count for only half of the margin, so that a
+        snapshot stream reaches its own limit and ends before the volume is full.
+        """
+        free, retained = self._free(), retained_bytes(self.database)
+        margin = _MARGIN_BUFFERS * self._buffer_bytes
+        fits = free + min(retained, margin // 2) >= margin and self._level_0_fits(free + retained)
+        self.lacks_space = not fits
+        if not fits:
+            sleep(_WAIT_S)  # for a long read that retains files, or for an operator
+        return fits
+
+    def check_merge(self, *, is_behind: bool) -> None:
+        """Begin a sweep between two steps of a merge if space is short, or if compactions are overdue."""
+        is_short = self._free() < _MERGE_SWEEP_BUFFERS * self._buffer_bytes
+        if is_behind or is_short or self.lacks_space:
+            self._begin_sweep()
+
+    def _free(self) -> int:
+        return shutil.disk_usage(self._path).free
+
+    def _level_0_fits(self, free: int) -> bool:
+        needed = level_0_input_bytes(self.database, live_files(self.database))
+        return needed + _MARGIN_BUFFERS * self._buffer_bytes <= free
+
+    def _begin_sweep(self, *, is_for_level_0: bool = False) -> None:
+        self._is_for_level_0 = is_for_level_0
+        self._failures_before = background_failures(self.database)
+        self._position = b""
