@@ -27,6 +27,9 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
             _run(os.path.basename(sys.argv[0]), words)
     except KeyboardInterrupt:
         sys.exit(130)
+    except MemoryError:
+        print_message("kvnode: out of memory; split the input, or give the command more memory")
+        sys.exit(1)
     except OSError as error:
         where = f"{error.filename}: " if error.filename else ""
         print_message(f"kvnode: {where}{error.strerror or error}")

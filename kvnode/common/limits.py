@@ -54,9 +54,13 @@ class Limit(NamedTuple):
     def read(self, file: IO[bytes]) -> bytes:
         """Read a file or a pipe to its end, but raise ``LimitError`` as soon as it exceeds the maximum."""
         content = file.read(self.maximum + 1)
-        if len(content) > self.maximum:
-            raise LimitError(f"{self.subject} exceeds the limit of {self.shown()}")
+        self.check_partial(len(content))
         return content
+
+    def check_partial(self, so_far: int) -> None:
+        """Like ``check``, for a count that stops at the limit, so that the actual size is unknown."""
+        if so_far > self.maximum:
+            raise LimitError(f"{self.subject} exceeds the limit of {self.shown()}")
 
     def shown(self) -> str:
         """Return the maximum with its unit, such as ``64 KiB``."""
@@ -212,7 +216,9 @@ INPUT_FILE: Final = Limit(
     "files", "the size of a command's input file or directory", 256 * MIB, "bytes"
 )
 DOCUMENT: Final = Limit("files", "the size of a configuration file", 16 * MIB, "bytes")
-YAML_NODES: Final = Limit("files", "the number of names and values in a YAML file", 500_000)
+DOCUMENT_NODES: Final = Limit(
+    "files", "the number of names and values in a YAML or TOML file", 500_000
+)
 IMPORT_KEY: Final = Limit("files", "the length of an imported key", 64 * KIB, "characters")
 IMPORT_KEYS: Final = Limit("files", "the total length of imported keys", 64 * MIB, "characters")
 YAML_ALIAS_TEXT: Final = Limit("files", "the text that YAML aliases repeat", 64 * MIB, "characters")

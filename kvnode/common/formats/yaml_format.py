@@ -7,7 +7,7 @@ from itertools import islice
 from typing import Any, Final
 
 from kvnode.common.formats.trees import CapitalizedBoolean, Tree
-from kvnode.common.limits import YAML_ALIAS_TEXT, YAML_ALIAS_VALUES, YAML_NODES, LimitError
+from kvnode.common.limits import DOCUMENT_NODES, YAML_ALIAS_TEXT, YAML_ALIAS_VALUES
 
 _KEYWORDS: Final = frozenset({"y", "n", "yes", "no", "on", "off", "true", "false", "null"})
 
@@ -28,10 +28,11 @@ def load(text: str) -> list[Any]:
     documents = []
     aliases = _AliasMeter()
     try:
-        if len(text) > YAML_NODES.maximum:  # composing a node takes far more memory than parsing it
+        if (
+            len(text) > DOCUMENT_NODES.maximum
+        ):  # composing a node takes far more memory than parsing it
             nodes = (each for each in yaml.parse(text, Loader) if isinstance(each, yaml.NodeEvent))
-            if next(islice(nodes, YAML_NODES.maximum, None), None) is not None:
-                raise LimitError(f"{YAML_NODES.subject} exceeds the limit of {YAML_NODES.shown()}")
+            DOCUMENT_NODES.check_partial(sum(1 for _ in islice(nodes, DOCUMENT_NODES.maximum + 1)))
         loader = Loader(text)
         while loader.check_node():
             node = loader.get_node()

@@ -1,4 +1,7 @@
-"""Parses TOML with a limit on dotted keys, whose cost in ``tomllib`` is quadratic in their length."""
+"""Parses TOML within limits.
+
+In ``tomllib``, the cost of a dotted key is quadratic in its length, and each of its parts takes a kilobyte.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ import tomllib
 from collections.abc import Callable
 from typing import Any, Final
 
-from kvnode.common.limits import TOML_KEY_PARTS
+from kvnode.common.limits import DOCUMENT_NODES, TOML_KEY_PARTS
 
 _STRING_OR_COMMENT: Final = re.compile(
     r"""
@@ -20,16 +23,24 @@ _STRING_OR_COMMENT: Final = re.compile(
     re.DOTALL | re.VERBOSE,
 )
 """The closing quotes are optional, so that an unterminated string is scanned only once."""
-_KEY_OR_VALUE: Final = re.compile(r"[^=,\n]+")
+_KEY_OR_VALUE: Final = re.compile(r"[^=,\s][^=,\n]*+")
 
 
 def parse_toml(text: str, parse_float: Callable[[str], Any] = float) -> dict[str, Any]:
     """Return the tables of a TOML document.
 
     Raises:
-        ValueError: The text is not TOML, or a key has too many parts.
+        ValueError: The text is not TOML, a key has too many parts, or the document is too large.
         RecursionError: Arrays or inline tables are nested too deeply.
     """
-    for match in _KEY_OR_VALUE.finditer(_STRING_OR_COMMENT.sub("", text)):
-        TOML_KEY_PARTS.check(match[0].count(".") + 1)
+    nodes = 0
+    for match in _KEY_OR_VALUE.finditer(_STRING_OR_COMMENT.sub(_placeholder, text)):
+        parts = match[0].count(".") + 1
+        TOML_KEY_PARTS.check(parts)
+        nodes += parts
+        DOCUMENT_NODES.check_partial(nodes)
     return tomllib.loads(text, parse_float=parse_float)
+
+
+def _placeholder(match: re.Match[str]) -> str:
+    return "" if match[0].startswith("#") else "s"

@@ -101,8 +101,16 @@ def test_dry_run_and_import_agree_on_the_size_of_a_key(run, tmp_path, options, s
     assert (done.exit_code, bool(values)) == (code, not (code or options))
 
 
-def _limit_memory():
-    resource.setrlimit(resource.RLIMIT_DATA, (1 << 30, 1 << 30))
+def _run_in_memory(size, line, directory, address):
+    return subprocess.run(
+        ["sh", "-c", f'"$0" -m kvnode {line}', sys.executable],
+        cwd=directory,
+        env=os.environ | {"KVNODE_HTTP_ADDR": address},
+        preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_DATA, (size, size)),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
 
 
 @pytest.mark.parametrize(
@@ -114,22 +122,24 @@ def _limit_memory():
         "kv import .",
         "validate huge.json",
         "kv import many.yaml",
+        "kv import many.toml",
+        "validate many.toml",
     ],
 )
 def test_input_beyond_the_memory_is_rejected_by_its_limit(cluster_of_one, tmp_path, line):
     with (tmp_path / "huge.json").open("wb") as sparse:
         sparse.truncate(2 << 30)
-    if "many" in line:
-        (tmp_path / "many.yaml").write_text("".join(f"k{n}: 1\n" for n in range(10**6)))
-    done = subprocess.run(
-        ["sh", "-c", f'"$0" -m kvnode {line}', sys.executable],
-        cwd=tmp_path,
-        env=os.environ | {"KVNODE_HTTP_ADDR": cluster_of_one},
-        preexec_fn=_limit_memory,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    for name, entry in {"many.yaml": "k%d: 1\n", "many.toml": "[t%d]\na=1\n"}.items():
+        if name in line:
+            (tmp_path / name).write_text("".join(entry % n for n in range(10**6)))
+    done = _run_in_memory(1 << 30, line, tmp_path, cluster_of_one)
     assert done.returncode in (1, 2)
     assert "the limit" in done.stderr
     assert "Traceback" not in done.stderr
+
+
+def test_input_within_its_limit_but_beyond_the_memory_names_the_cause(cluster_of_one, tmp_path):
+    rows = ",".join(f'{{"key":"k{n}","flags":0,"value":""}}' for n in range(10**6))
+    (tmp_path / "export.json").write_text(f"[{rows}]")
+    done = _run_in_memory(400 << 20, "kv import export.json", tmp_path, cluster_of_one)
+    assert (done.returncode, done.stderr.partition(";")[0]) == (1, "kvnode: out of memory")

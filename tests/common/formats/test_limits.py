@@ -81,3 +81,9 @@ def test_expanding_configuration_is_rejected(name: str, tmp_path: Path) -> None:
     (tmp_path / name).write_text(EXPANDING[name][0])
     with pytest.raises(SettingError, match="the limit is"):
         load(["--dev", f"--config-file={tmp_path / name}"], {})
+
+
+def test_strings_and_comments_do_not_count_as_toml_values() -> None:
+    many = "a,\n" * 600_000
+    text = f'list = """{many}"""\n' + "# a, b\n" * 600_000
+    assert read(text.encode(), "a.toml")[0].value == many.encode()
