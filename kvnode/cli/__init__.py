@@ -13,8 +13,8 @@ something, and 4 for a saved plan whose target has changed.
 - ``fast_start/key_api.py`` reads, writes and deletes keys for all three of these.
 - ``children/`` starts and supervises child processes, for ``dev``, ``lock``, ``exec`` and others.
 - ``splitter.py`` separates options from arguments, and ``arguments.py`` passes them to typer.
-  ``durations.py`` and ``inputs.py`` parse input; ``formatting.py``, ``output.py`` and ``streams.py`` write
-  output, ``hints.py`` adds advice to it, and ``progress.py`` draws a bar.
+  ``plain_values.py``, ``durations.py`` and ``inputs.py`` parse input; ``formatting.py``, ``output.py`` and
+  ``streams.py`` write output, ``hints.py`` adds advice to it, and ``progress.py`` draws a bar.
 - ``acl/``, ``archives/``, ``bench/``, ``cluster/``, ``keys/`` and ``watching/`` hold the logic that
   commands share, by subject. ``lock_holders.py`` names the holders of locks.
 - ``migration/`` compares Consul with this cluster, for ``migrate check``.

@@ -15,6 +15,7 @@ from typer.core import TyperCommand, TyperGroup
 
 from kvnode.cli.hints import collecting_hints
 from kvnode.cli.output import fail
+from kvnode.cli.plain_values import PlainValues
 from kvnode.cli.splitter import InvalidArguments, Option, SplitWords, split_words
 from kvnode.cli.streams import report
 from kvnode.cli.suggestions import suggest_command
@@ -51,7 +52,7 @@ class _PlainHelp:
         return usage(self)
 
 
-class CliCommand(_PlainHelp, TyperCommand):
+class CliCommand(_PlainHelp, PlainValues, TyperCommand):
     """A command that accepts options and arguments in any order, and turns errors into exit codes."""
 
     any_text = False
@@ -109,7 +110,7 @@ class CliCommand(_PlainHelp, TyperCommand):
             _usage_error(ctx, str(error))
 
 
-class CliGroup(_PlainHelp, TyperGroup):
+class CliGroup(_PlainHelp, PlainValues, TyperGroup):
     """A group of ``CliCommand`` objects. The group's own options precede the command's name."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:

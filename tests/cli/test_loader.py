@@ -78,6 +78,14 @@ def test_client_commands_do_not_import_the_server_or_aiohttp(
     assert ("typer" in loaded) == ("lock" not in words)
 
 
+@pytest.mark.parametrize(
+    "words", ["catalog services", "session list -o json", "health", "kv export loading/", "status"]
+)
+def test_plain_command_lines_do_not_import_pydantic(cluster_of_one: str, words: str) -> None:
+    run(cluster_of_one, "kv put loading/a 1")
+    assert "pydantic" not in run(cluster_of_one, words)
+
+
 def run(address: str, words: str) -> set[str]:
     """Run a command that must succeed, and return the modules that it imported."""
     done = subprocess.run(
