@@ -9,6 +9,11 @@ from random import Random
 from typing import NamedTuple
 
 KEYS = 10_000
+HISTORY_WRITES = 110_000
+"""Enough to fill kvnode's history. From then on, every write also pays for evicting a revision."""
+CONNECTIONS = {"health-500": 4, "filter-500": 4, "list-10000": 4, "http-1.0": 16}
+CONNECTIONS |= {"watchers": 2000, "save": 1, "put-100k": 8}
+"""The loads that do not use 32 connections."""
 FOLDER_KEYS = 50
 SERVICES = 20
 INSTANCES = 10

@@ -26,7 +26,14 @@ from benchmarks.fixed_rate import run_contention, run_fleet, run_latency
 from benchmarks.fixed_rate_tables import TABLES
 from benchmarks.fleet import address_fleet, direct_fleet
 from benchmarks.latency import paces
-from benchmarks.loads import KEYS, LOADS, PRODUCTION_LOADS, SINGLE_LOADS
+from benchmarks.loads import (
+    CONNECTIONS,
+    HISTORY_WRITES,
+    KEYS,
+    LOADS,
+    PRODUCTION_LOADS,
+    SINGLE_LOADS,
+)
 from benchmarks.operations import run_operations
 from benchmarks.processes import HarnessError
 from benchmarks.rounds import measure_cell, progress, wait_until_idle
@@ -34,11 +41,9 @@ from benchmarks.stats import Cell, Measurement, Sample
 from benchmarks.systems import ROOT, SYSTEMS, Cluster, LoadBalancedKvnode, running
 from benchmarks.watchers import raise_file_limit
 
-_CONNECTIONS = {"health-500": 4, "filter-500": 4, "list-10000": 4, "http-1.0": 16}
-_CONNECTIONS |= {"watchers": 2000, "save": 1, "put-100k": 8}
 SUITES = {
     "production": [
-        Cell("production", load, _CONNECTIONS.get(load, 32)) for load in PRODUCTION_LOADS
+        Cell("production", load, CONNECTIONS.get(load, 32)) for load in PRODUCTION_LOADS
     ],
     "sustained": [Cell("sustained", "mix", 32)],
     "acl-mix": [Cell("acl-mix", "mix", 32)],
@@ -60,9 +65,6 @@ _CLUSTERS: list[tuple[dict[str, bool], list[str]]] = [
 """The options of each fresh set of clusters, and the suites that run on it, in order."""
 _SUSTAINED_FACTOR = 12
 """The sustained run has one round that is this many times as long: a minute by default."""
-
-_HISTORY_WRITES = 110_000
-"""Enough to fill kvnode's history. From then on, every write also pays for evicting a revision."""
 
 
 def _names(allowed: Collection[str]) -> Callable[[str], list[str]]:
@@ -197,7 +199,7 @@ def _start_seeded(
         try:
             cluster = stack.enter_context(running(create, options.data_dir))
             fill_history = name == "kvnode" and not options.quick
-            cluster.seed(_HISTORY_WRITES if fill_history else KEYS)
+            cluster.seed(HISTORY_WRITES if fill_history else KEYS)
             wait_until_idle(cluster)
             clusters.append(cluster)
         except (HarnessError, OSError) as error:

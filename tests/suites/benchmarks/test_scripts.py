@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import inspect
+import shlex
 import signal
 import subprocess
 import sys
@@ -22,7 +23,7 @@ from tests.support.processes import LONG_TIMEOUTS
 
 
 class TinyRun(NamedTuple):
-    """The arguments of a script, in which ``{tmp}`` is a temporary directory."""
+    """The arguments of a script, in which ``{tmp}`` is a temporary directory and ``{kvnode}`` a command."""
 
     arguments: str
     proof: str
@@ -46,6 +47,12 @@ TINY_RUNS = {
     "lock_rush": TinyRun("--factors 2 --seconds=0.5 --rounds=1 --data-dir={tmp}", "| 2 x capacity"),
     "memory": TinyRun("--lifetimes=0 --scale=0.001 --data-dir={tmp}", "The peak is"),
     "micro": TinyRun("--data-dir={tmp}", "256: decode", {"REPETITIONS": 1}),
+    "pairs": TinyRun(
+        "--only=get --rounds=2 --seconds=0.1 --data-dir={tmp} {kvnode} {kvnode}",
+        "| get | build-2 | **",
+        {"HISTORY_WRITES": loads.KEYS},
+        ["wrk"],
+    ),
     "python_clients": TinyRun("", "py-consul: ", {"ROUNDS": 1, "CALLS": 2}),
     "python_locks": TinyRun("2 0.1", "2 locks: "),
     "round_trips": TinyRun(
@@ -152,7 +159,8 @@ def test_script_completes_a_tiny_run(first, tmp_path, monkeypatch, capsys) -> No
         script = importlib.import_module(f"benchmarks.{name}")
         for constant, value in run.constants.items():
             monkeypatch.setattr(script, constant, value)
-        argv = [word.format(tmp=tmp_path) for word in run.arguments.split()]
+        kvnode = shlex.join([sys.executable, "-m", "kvnode"])
+        argv = [word.format(tmp=tmp_path, kvnode=kvnode) for word in run.arguments.split()]
         monkeypatch.setattr(sys, "argv", [name, *argv])
         assert not (
             script.main(argv) if inspect.signature(script.main).parameters else script.main()
