@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Sequence
 from functools import cache
 from itertools import groupby
-from typing import Any, Final, NamedTuple, get_type_hints
+from typing import Any, Final, NamedTuple
 
 from typer.main import get_command
 
@@ -138,12 +138,10 @@ def _section(
 
 def _parameters(command: Any, only: Container[str] | None = None) -> Iterator[_Parameter]:
     """Yield a command's visible parameters except ``--output``, or only those with the given names."""
-    # Typer's wrapper does not copy annotations that were assigned.
-    hints = get_type_hints(getattr(command.callback, "__wrapped__", command.callback))
     for param in command.params:
         if not param.hidden and "--output" not in param.opts and (not only or param.name in only):
             is_option = param.param_type_name == "option"
-            description = _description(param, hints[param.name])
+            description = _description(param)
             yield _Parameter(_spelling(param), description, is_option, is_option and param.required)
 
 
@@ -161,9 +159,9 @@ def _spelling(param: Any) -> str:
     return ", ".join(f"`{name}`" for name in (*param.opts, *param.secondary_opts))
 
 
-def _description(param: Any, hint: Any) -> str:
+def _description(param: Any) -> str:
     sentences = [_escaped(param.help or "").replace(FORMS, _MOMENT)]
-    if values := choices(hint):
+    if values := choices(param):
         sentences.append(f"One of {', '.join(f'`{each}`' for each in values)}.")
     if default := default_of(param):
         sentences.append(f"Default: `{default}`.")

@@ -86,7 +86,11 @@ class CliCommand(_PlainHelp, PlainValues, TyperCommand):
         formats = [value for name, value in pairwise(given.options) if name in ("--output", "-o")]
         with ExitStack() as stack:  # typer does not close the context after a usage error
             stack.enter_context(collecting_hints(bool(formats) and formats[-1].lower() == "json"))
-            rest = super().parse_args(ctx, [*given.options, "--", *given.arguments])
+            try:
+                rest = super().parse_args(ctx, [*given.options, "--", *given.arguments])
+            except typer.BadParameter as error:
+                error.message = error.message.removeprefix("Value error, ")  # from pydantic
+                raise
             ctx.with_resource(stack.pop_all())
         return rest
 

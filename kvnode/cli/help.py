@@ -7,9 +7,9 @@ import re
 import shutil
 import textwrap
 from collections.abc import Iterator
-from enum import Enum, EnumType
+from enum import Enum
 from pathlib import Path
-from typing import Any, Final, get_args, get_type_hints
+from typing import Any, Final
 
 _WIDTH_MAX: Final = 100
 _NAME_COLUMN: Final = 28
@@ -45,12 +45,11 @@ def format_help(command: Any, context: Any) -> str:
     parts += [textwrap.fill(text, width, break_on_hyphens=False) for text in paragraphs]
     sections = _command_sections(getattr(command, "commands", {}), context.command_path)
     sections |= {"Arguments": [], "Options": []}
-    hints = get_type_hints(command.callback) if command.callback else {}
     for param in command.params:
         if not param.hidden:
             is_argument = param.param_type_name == "argument"
             title = "Arguments" if is_argument else param.rich_help_panel or "Options"
-            name = param.name.upper() if is_argument else _signature(param, hints.get(param.name))
+            name = param.name.upper() if is_argument else _signature(param)
             sections.setdefault(title, []).append((name, _description(param)))
     sections["Options"].append(("-h, --help", "Show this help."))
     if examples:
@@ -102,10 +101,9 @@ def split_description(command: Any) -> tuple[list[str], list[str]]:
     return paragraphs, [line for part in examples for line in " ".join(part.split()).split(" · ")]
 
 
-def choices(hint: Any) -> list[str]:
-    """Return the values of an option whose type is an enumeration, or else an empty list."""
-    kinds = [kind for kind in (hint, *get_args(hint)) if isinstance(kind, EnumType)]
-    return [str(each.value) for each in kinds[0].__members__.values()] if kinds else []  # type: ignore[var-annotated]
+def choices(param: Any) -> list[str]:
+    """Return the values of a parameter whose type is an enumeration or a literal, or else an empty list."""
+    return [str(getattr(each, "value", each)) for each in param.type_descriptor.choices or ()]
 
 
 def default_of(param: Any) -> str:
@@ -123,21 +121,21 @@ def default_of(param: Any) -> str:
             return str(other)
 
 
-def _signature(option: Any, hint: Any) -> str:
+def _signature(option: Any) -> str:
     names = ", ".join(
         sorted([*option.opts, *option.secondary_opts], key=lambda name: name[1] == "-")
     )
     if option.is_flag or option.count:
         return names
-    kinds, last_word = (hint, *get_args(hint)), option.opts[0].rpartition("-")[2]
-    if option.metavar or choices(hint):
-        value = option.metavar or "|".join(choices(hint))
-    elif int in kinds or float in kinds:
+    kind, last_word = option.type_descriptor.item_type, option.opts[0].rpartition("-")[2]
+    if option.metavar or choices(option):
+        value = option.metavar or "|".join(choices(option))
+    elif kind in (int, float):
         value = "N"
     elif last_word in ("file", "dir", "name", "id", "addr", "address"):
         value = last_word.upper()
     else:
-        value = "PATH" if Path in kinds else "TEXT"
+        value = "PATH" if kind is Path else "TEXT"
     return f"{names} {value}"
 
 
@@ -145,6 +143,8 @@ def _description(param: Any) -> str:
     sentences = [param.help or ""]
     if param.required and param.param_type_name == "option":
         sentences.append("Required.")
+    if param.param_type_name == "argument" and choices(param):
+        sentences.append(f"One of {', '.join(choices(param))}.")
     if default := default_of(param):
         sentences.append(f"Default: {default}.")
     if param.envvar:

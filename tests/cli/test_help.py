@@ -50,3 +50,23 @@ def test_large_group_lists_every_command_under_its_task(path: str) -> None:
         if title not in ("Examples", "Options")
     }
     assert list(listed.items()) == list(SECTIONS[path].items())
+
+
+@pytest.mark.parametrize(
+    ("words", "shown"),
+    [
+        ("kv put", "--output text|json"),
+        ("kv put", "--cas N"),
+        ("kv put", "--ttl DURATION"),
+        ("bench", "--rate N"),
+        ("completion", "One of bash, zsh, fish."),
+    ],
+)
+def test_help_shows_the_kind_of_a_value(words: str, shown: str) -> None:
+    assert shown in CliRunner().invoke(app, [*words.split(), "--help"]).stdout
+
+
+def test_wrong_choice_is_reported_with_the_valid_ones() -> None:
+    done = CliRunner().invoke(app, ["kv", "put", "-o", "jsn", "key", "value"])
+    assert done.exit_code == 2
+    assert "'-o': 'jsn' is not one of 'text', 'json'" in done.stderr
