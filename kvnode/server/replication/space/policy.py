@@ -159,7 +159,8 @@ class SpacePolicy:
         """Return the error message for writes that add data, or an empty string if they are accepted."""
         if not state.is_short:
             return ""
-        return f"the volume is nearly full, {self._levels.reserve >> 10} KiB of it must stay free"
+        text = f"the volume is nearly full, {self._levels.reserve >> 10} KiB of it must stay free"
+        return f"{text}, and even deletes do not fit" if state is SpaceState.FULL else text
 
     def is_full(self, free: int) -> bool:
         """Whether the next log entry may not fit."""

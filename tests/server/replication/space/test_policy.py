@@ -48,5 +48,7 @@ def test_next_state_depends_on_the_previous_one(
 @pytest.mark.parametrize(("state", "is_short"), [(NORMAL, False), (SHORT, True), (FULL, True)])
 def test_only_a_shortage_has_an_error_message(state: SpaceState, is_short: bool) -> None:
     message = "the volume is nearly full, 262144 KiB of it must stay free"
+    if state is FULL:
+        message += ", and even deletes do not fit"
     assert state.is_short is is_short
     assert POLICY.write_refusal(state) == (message if is_short else "")
