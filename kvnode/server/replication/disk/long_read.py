@@ -65,6 +65,7 @@ class LongRead:
     Attributes:
         is_open: False after ``close`` or ``cancel``.
         can_unpin: Whether ``unpin`` has more to do.
+        is_unpinned: Whether it has released the files.
     """
 
     def __init__(self, snapshot: EngineSnapshot, fetch_rows: int = FETCH_ROWS) -> None:
@@ -73,7 +74,7 @@ class LongRead:
         self._snapshot = snapshot
         self._lock = Lock()
         self._keys = _KeyList()
-        self._is_unpinned = False
+        self.is_unpinned = False
         self._cancellation = ""
         self.is_open = True
         self.can_unpin = True
@@ -111,7 +112,7 @@ class LongRead:
         size = 0
         with self._lock:
             self._require_open()
-            scan = self._look_up if self._is_unpinned else self._snapshot.scan
+            scan = self._look_up if self.is_unpinned else self._snapshot.scan
             with closing(scan(start, stop, reverse=reverse)) as source:
                 for row in source:
                     rows.append(row)
@@ -155,7 +156,7 @@ class LongRead:
         """Switch to lookups. Only ``unpin`` may call this if scans are to continue."""
         with self._lock:
             self._snapshot.release_files()
-            self._is_unpinned = True
+            self.is_unpinned = True
             self.can_unpin = False
 
     def cancel(self, reason: str) -> None:

@@ -7,6 +7,8 @@ Meanwhile the engine cannot free the data that they see. All other reads proceed
    only the rows that are overwritten or deleted while it lasts.
 2. If writes are about to be rejected nevertheless, a client's read is cancelled. ``snapshot_sender`` decides
    that for peers, because a voter's snapshot is more important than writes.
+3. If the engine waits for space, every read is unpinned, because retained files prevent its sweep. A client's
+   read that has too many keys for that is cancelled.
 
 A read that retains little is left alone, so a node with a full volume can still be backed up.
 """
@@ -90,9 +92,10 @@ class LongReads:
             is_costly = tracked.may_cancel and retained >= limits.long_read_growth
             if is_costly:
                 self._borrows_until = node.scheduler.time() + _RELEASE_S
-            if is_costly and self._must_cancel(tracked):
+            has_files = retained >= limits.futile_sweep
+            if (is_costly and self._must_cancel(tracked)) or (has_files and self._blocks(tracked)):
                 self._cancel(tracked, retained)
-            elif retained >= limits.futile_sweep and self._must_unpin(tracked):
+            elif (has_files or engine.waits_for_space) and self._must_unpin(tracked):
                 self._unpin(tracked.read)
 
     def _retained_bytes(self, tracked: _Tracked) -> int:
@@ -105,6 +108,11 @@ class LongReads:
         node = self._node
         has_space = node.volume.policy.may_pin(node.free_bytes, tracked.size_bytes)
         return tracked.read.can_unpin and not has_space and not self._is_unpinning
+
+    def _blocks(self, tracked: _Tracked) -> bool:
+        """Whether the engine would wait for the whole length of a client's read."""
+        is_pinned_for_good = not (tracked.read.can_unpin or tracked.read.is_unpinned)
+        return tracked.may_cancel and is_pinned_for_good and tracked.engine.waits_for_space
 
     def _must_cancel(self, tracked: _Tracked) -> bool:
         node = self._node

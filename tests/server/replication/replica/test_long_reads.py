@@ -8,10 +8,12 @@ import pytest
 
 from kvnode.server.core.store.commands.kv import KvDeleteTree
 from kvnode.server.replication.disk.long_read import LongRead
+from kvnode.server.replication.replica import long_reads
 from kvnode.server.replication.replica.long_reads import LongReads
 from kvnode.server.replication.space.monitor import DiskSpaceMonitor
 from tests.support.cluster import SimulatedCluster
 from tests.support.planted import fails_with
+from tests.support.store.memory import MemoryEngine
 
 RESERVE = 1 << 20
 KEYS = 100
@@ -116,3 +118,29 @@ def test_snapshot_for_a_peer_is_unpinned_but_not_cancelled() -> None:
     reading.overwrite(KEYS)
     assert not reading.read.can_unpin
     assert reading.read.is_open
+
+
+def test_read_is_unpinned_while_the_engine_waits_for_space(monkeypatch) -> None:
+    reading = Reading(RESERVE // 3)
+    reading.cluster.run(1)
+    assert not reading.read.is_unpinned
+    monkeypatch.setattr(MemoryEngine, "waits_for_space", True)
+    reading.cluster.run(1)
+    assert (reading.read.is_unpinned, reading.read.is_open) == (True, True)
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(
+    ("overwritten", "may_cancel", "survives"), [(2, True, False), (0, True, True), (2, False, True)]
+)
+def test_clients_read_that_cannot_release_its_files_gives_way_to_the_engine(
+    monkeypatch, overwritten, may_cancel, survives
+) -> None:
+    monkeypatch.setattr(long_reads, "KEY_LISTS_BYTES_MAX", 0)
+    reading = Reading(2 * RESERVE, may_cancel=may_cancel)
+    reading.overwrite(overwritten)
+    reading.cluster.run(1)
+    assert reading.read.is_open
+    monkeypatch.setattr(MemoryEngine, "waits_for_space", True)
+    reading.cluster.run(1)
+    assert reading.read.is_open == survives

@@ -254,7 +254,9 @@ class RocksEngine:
         self.row_cache = RowCache(spare_bytes(config.recent_keys_bytes))
         self._db: Any = _CLOSED
         self._bursts = Bursts(path, self._buffer_bytes)
-        self._headroom = Headroom(path, self._buffer_bytes, self.reclaim)
+        self._headroom = Headroom(
+            path, self._buffer_bytes, self.reclaim, self._readers_retain_files
+        )
         self._lost_files = LostFiles(path, f"{TABLE_NAME}-lost", SWEEP_BUFFERS * self._buffer_bytes)
         try:
             if not create:
@@ -276,6 +278,8 @@ class RocksEngine:
         self._milestones = Milestones(self._buffer_bytes, newest)
         self._milestones.suffix = suffix
         self.has_patches = suffix == HAS_PATCHES
+        if not create:  # the previous process may have ended during a sweep
+            self._headroom.check()
 
     def failed(self, error: Exception, what: str) -> MustStop:
         """Translate an error. Corruption also goes to ``on_corrupt``, in case the caller swallows it."""
@@ -668,9 +672,12 @@ class RocksEngine:
         with self._reclaiming, translating(self.failed, "compacted"):
             if self._closed:
                 return None
-            if readers_retain_files(self._db, self.snapshots, self._file_bytes):
+            if self._readers_retain_files():
                 return after
             return run_step(self._db, after, free, self._file_bytes, partial(self.scan, b"", None))
+
+    def _readers_retain_files(self) -> bool:
+        return readers_retain_files(self._db, self.snapshots, self._file_bytes)
 
     def plan_file_merge(self, usable: int) -> Job | None:
         """Return the job that merges some small files, if there are any; see ``Engine``."""
@@ -681,7 +688,7 @@ class RocksEngine:
 
     def _merge_files(self, first: bytes, last: bytes, usable: int) -> None:
         with self._reclaiming, translating(self.failed, "compacted"):
-            if self._closed or readers_retain_files(self._db, self.snapshots, self._file_bytes):
+            if self._closed or self._readers_retain_files():
                 return
             rewrite(self._db, first, last, usable, self._file_bytes)
 

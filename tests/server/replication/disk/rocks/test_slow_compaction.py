@@ -112,3 +112,43 @@ def test_batches_wait_only_until_level_0_fits_again(engine, monkeypatch):
     limit_volume(monkeypatch, lambda: 20 * BUFFER)
     engine.settle()
     assert engine.is_settled
+
+
+@pytest.mark.parametrize(("spare_buffers", "must_wait"), [(40, True), (120, False)])
+def test_batches_wait_for_a_reader_only_before_level_0_outgrows_the_space(
+    engine, monkeypatch, spare_buffers, must_wait
+):
+    def used():
+        return engine._db.property_int_value("rocksdb.total-sst-files-size")
+
+    for key in range(KEYS):
+        rewrite(engine, key)
+    engine._db.compact_range(None, None)
+    for _ in range(2):
+        rewrite(engine, 99)
+    reader = engine.snapshot()
+    engine._db.compact_range(b"99", b"99")
+    capacity = used() + spare_buffers * BUFFER
+    limit_volume(monkeypatch, lambda: capacity - used())
+    has_waited = False
+    for key in range(30):
+        rewrite(engine, key)
+        assert level_0_bytes(engine) < capacity - used()
+        while not engine.is_settled:
+            engine.settle()
+            if engine.waits_for_space:
+                has_waited = True
+                reader.release_files()
+    assert (has_waited, engine.waits_for_space) == (must_wait, False)
+
+
+@pytest.mark.parametrize(("free_buffers", "is_settled"), [(9, False), (100, True)])
+def test_reopened_engine_sweeps_first_if_space_is_short(
+    tmp_path, monkeypatch, free_buffers, is_settled
+):
+    factory = RocksEngineFactory(tmp_path, Config(write_buffer_bytes=BUFFER))
+    with closing(factory.open_current()) as engine:
+        rewrite(engine, 0)
+    limit_volume(monkeypatch, lambda: free_buffers * BUFFER)
+    with closing(factory.open_current()) as engine:
+        assert engine.is_settled == is_settled
