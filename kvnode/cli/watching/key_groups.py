@@ -61,6 +61,8 @@ class Listing:
         self._prefix = shared_prefix(keys)
         self._limit = 2 * len(keys) + _OTHER_KEYS_MAX
         self._index: int | None = None
+        self._is_idle = False
+        """Whether the latest listing waited, and then showed no change."""
         self._idle_wakeups: deque[float] = deque(maxlen=_BUSY_WAKEUPS)
 
     async def next(self, known: Pairs, wait_s: float) -> Pairs | None:
@@ -82,19 +84,21 @@ class Listing:
         except BadRequest:
             return None
         pairs = {key: listed.get(key) for key in self._keys}
+        self._is_idle = self._index is not None and pairs == known
         self._index = max(1, number_in(reply.headers, "X-Consul-Index"))
         return None if pairs == known and self._note_idle_wakeup() else pairs
 
     async def confirm(self, known: Pairs, pairs: Pairs) -> bool:
-        """Whether the keys that have left the listing are deleted, and not only hidden by an ACL.
+        """Whether the keys that the listing lacks are missing, and not only hidden by an ACL.
 
-        If one exists again, the next listing does not wait.
+        A hidden key that is created changes no listing, so an idle listing confirms all missing keys. If one
+        exists, the next listing does not wait.
 
         Raises:
             PermissionDenied: A key is hidden.
         """
-        vanished = [key for key in self._keys if known[key] and not pairs[key]]
-        if await _outdated(self._kv, pairs, vanished):
+        doubtful = [key for key in self._keys if not pairs[key] and (known[key] or self._is_idle)]
+        if await _outdated(self._kv, pairs, doubtful):
             self._index = None
         return self._index is not None
 

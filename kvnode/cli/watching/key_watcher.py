@@ -144,6 +144,7 @@ class KeyWatcher:
         """The groups without a confirmed listing, which may lack their part of a transaction."""
         self._caught_up = asyncio.Event()
         self._polled: set[str] = set()
+        self._reread_at = time.monotonic() + WAIT_S
         self._unlistable: set[str] = set()
         """The prefixes whose keys are polled, because a ``Listing`` has given up."""
         self._latest: dict[Target, _State] = {}
@@ -315,7 +316,12 @@ class KeyWatcher:
 
     async def _poll(self) -> None:
         if self._polled:
-            poll = partial(poll_keys, self._kv, self._pairs(self._polled))
+            known = self._pairs(self._polled)
+            if time.monotonic() >= self._reread_at:
+                # A poll compares only indexes, which a recreated cluster can repeat with other values.
+                known = dict.fromkeys(known)
+                self._reread_at = time.monotonic() + WAIT_S
+            poll = partial(poll_keys, self._kv, known)
             self._note_pairs(await self._persisting(poll_keys, poll))
 
     def _pairs(self, keys: Iterable[str]) -> Pairs:

@@ -126,8 +126,11 @@ async def test_hidden_key_is_not_taken_for_a_deleted_one(address: str, admin: Kv
     rules = 'key_prefix "m/" { policy = "list" }\nkey "m/k0" { policy = "deny" }'
     async with KvnodeClient(address, token=await token_with(admin, "hidden", rules)) as kv:
         listing = Listing(kv, frozenset(KEYS))
+        listed = await listing.next(pairs, 60)
         with pytest.raises(PermissionDenied):
-            await listing.confirm(pairs, await listing.next(pairs, 60))
+            await listing.confirm(pairs, listed)
+        with pytest.raises(PermissionDenied):  # as if the key had been created while it was hidden
+            await listing.confirm(listed, await listing.next(listed, 0.01))
         for known in (pairs, dict.fromkeys(KEYS)):
             with pytest.raises(PermissionDenied):
                 await poll_keys(kv, known)
@@ -192,3 +195,20 @@ async def test_query_that_never_gets_a_connection_is_an_error(
             pytest.raises(KvnodeError, match=r"cannot watch everything.*too many connections"),
         ):
             await watcher.changed()
+
+
+async def test_polled_values_are_read_again_although_their_indexes_match(
+    address: str, admin: KvnodeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A cluster that is recreated by the same script has the same indexes."""
+    monkeypatch.setattr(key_watcher, "WAIT_S", 0.05)
+
+    async def confirm_existing(_kv: object, pairs: Any, keys: list[str]) -> bool:
+        return any(pairs[key] for key in keys)
+
+    monkeypatch.setattr(key_groups, "_is_confirmed", confirm_existing)
+    rules = "".join(f'key "{key}" {{ policy = "read" }}\n' for key in KEYS)
+    async with watching(address, await token_with(admin, "recreated", rules)) as (watcher, _):
+        await admin.put(KEYS[0], "new")
+        await watcher.changed()
+        assert (await values(watcher))[KEYS[0]] == "new"
