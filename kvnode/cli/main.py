@@ -28,7 +28,7 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
     except KeyboardInterrupt:
         sys.exit(130)
     except MemoryError:
-        print_message("kvnode: out of memory; split the input, or give the command more memory")
+        print_message("kvnode: out of memory; give the command more memory, or less input")
         sys.exit(1)
     except OSError as error:
         where = f"{error.filename}: " if error.filename else ""

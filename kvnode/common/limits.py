@@ -219,6 +219,7 @@ DOCUMENT: Final = Limit("files", "the size of a configuration file", 16 * MIB, "
 DOCUMENT_NODES: Final = Limit(
     "files", "the number of names and values in a YAML or TOML file", 500_000
 )
+DOCUMENT_KEYS: Final = Limit("files", "the number of keys in a YAML, TOML or JSON file", 100_000)
 IMPORT_KEY: Final = Limit("files", "the length of an imported key", 64 * KIB, "characters")
 IMPORT_KEYS: Final = Limit("files", "the total length of imported keys", 64 * MIB, "characters")
 YAML_ALIAS_TEXT: Final = Limit("files", "the text that YAML aliases repeat", 64 * MIB, "characters")

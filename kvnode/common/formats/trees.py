@@ -15,10 +15,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from kvnode.common.formats.items import Item, text_item, within_limit
 from kvnode.common.formats.names import escape, unescape
-from kvnode.common.limits import IMPORT_KEY
-
-KEYS_MAX: Final = 100_000
-"""The maximum number of keys in a file. YAML aliases can expand a short file almost without limit."""
+from kvnode.common.limits import DOCUMENT_KEYS, IMPORT_KEY
 
 Tree = dict[Any, Any]
 """Maps names to scalars, lists or subtrees."""
@@ -92,8 +89,7 @@ def flatten(tree: Any) -> Document:
         if item.key in found:
             raise ValueError(f"{item.key} appears twice")
         found[item.key] = item
-        if len(found) > KEYS_MAX:
-            raise ValueError(f"the file has more than {KEYS_MAX} keys")
+        DOCUMENT_KEYS.check_partial(len(found))
     document = Document(found.values())
     document.tree = tree
     return document

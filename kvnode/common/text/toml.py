@@ -35,9 +35,10 @@ def parse_toml(text: str, parse_float: Callable[[str], Any] = float) -> dict[str
     """
     nodes = 0
     for match in _KEY_OR_VALUE.finditer(_STRING_OR_COMMENT.sub(_placeholder, text)):
-        parts = match[0].count(".") + 1
-        TOML_KEY_PARTS.check(parts)
-        nodes += parts
+        part = match[0]
+        dots = part.count(".")
+        TOML_KEY_PARTS.check(dots + 1)
+        nodes += max(1, dots, part.count("[") + part.count("{"))  # a float has one dot
         DOCUMENT_NODES.check_partial(nodes)
     return tomllib.loads(text, parse_float=parse_float)
 

@@ -8,6 +8,7 @@ import pytest
 
 from kvnode.common.formats import read
 from kvnode.common.formats.folders import read_folder
+from kvnode.common.text.toml import parse_toml
 from kvnode.server.config import SettingError, load
 
 pytestmark = pytest.mark.slow
@@ -87,3 +88,13 @@ def test_strings_and_comments_do_not_count_as_toml_values() -> None:
     many = "a,\n" * 600_000
     text = f'list = """{many}"""\n' + "# a, b\n" * 600_000
     assert read(text.encode(), "a.toml")[0].value == many.encode()
+
+
+def test_nested_toml_arrays_count_as_values() -> None:
+    text = "a = [" + ("[" * 100 + "]" * 100 + ",") * 6000 + "]"
+    with pytest.raises(ValueError, match="names and values"):
+        read(text.encode(), "a.toml")
+
+
+def test_toml_float_counts_as_one_value() -> None:
+    assert len(parse_toml("a = [" + "1.5," * 260_000 + "]")["a"]) == 260_000
