@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import shlex
+import subprocess
 import sys
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -27,12 +28,27 @@ from benchmarks.systems import ROOT, Kvnode, running
 from benchmarks.watchers import raise_file_limit
 
 
+def _isolated(command: str) -> list[str]:
+    """Return a build's command. Without the prefix, `python -m kvnode` would import this checkout."""
+    return ["env", "-u", "PYTHONPATH", "PYTHONSAFEPATH=1", *shlex.split(command)]
+
+
+def _describe(command: str) -> str:
+    """Return the version of a build on one line, or exit if it does not run."""
+    done = subprocess.run(
+        [*_isolated(command), "version"], capture_output=True, text=True, check=False
+    )
+    if done.returncode:
+        sys.exit(f"{command} does not run: {done.stderr.strip()[-300:]}")
+    return ", ".join(done.stdout.splitlines())
+
+
 class Build(Kvnode):
     """A cluster whose nodes are started with the command of one build."""
 
     def __init__(self, directory: Path, *, name: str, command: str, secure: bool) -> None:
         self.name = name
-        self._command = shlex.split(command)
+        self._command = _isolated(command)
         super().__init__(directory, secure=secure)
 
     def _argv(self, node: int) -> Sequence[str]:
@@ -90,10 +106,13 @@ def main() -> None:
     """Print a table with one row for each load and build."""
     options = _parse_options()
     raise_file_limit()
+    commands = [options.before, *options.after]
+    builds = {f"build-{number}": command for number, command in enumerate(commands, start=1)}
+    print("".join(f"- {name}: {_describe(command)}\n" for name, command in builds.items()))
     with ExitStack() as stack:
         clusters = []
-        for number, command in enumerate([options.before, *options.after], start=1):
-            create = partial(Build, name=f"build-{number}", command=command, secure=options.secure)
+        for name, command in builds.items():
+            create = partial(Build, name=name, command=command, secure=options.secure)
             cluster = stack.enter_context(running(create, options.data_dir))
             cluster.seed(HISTORY_WRITES)
             wait_until_idle(cluster)
