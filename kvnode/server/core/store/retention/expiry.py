@@ -15,7 +15,7 @@ precedes the finalization of ``Feature.VALUE_EXPIRY``. Such a change expires wit
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple, Protocol
 
 from kvnode.server.core.store.commands.purge import ExpireValues
@@ -31,6 +31,11 @@ _SIGHTINGS_MAX: Final = 1024
 
 class Clock(Protocol):
     """The part of ``WallClock`` that decides the age of a change."""
+
+    @property
+    def local(self) -> Callable[[], float]:
+        """Returns the Unix time of this machine's clock."""
+        ...
 
     def has_passed(self, deadline: float, lifetime_s: float) -> bool:
         """Whether a Unix time has passed even if any one clock is wrong."""
@@ -48,7 +53,13 @@ class Clock(Protocol):
 class _Sighting(NamedTuple):
     monotonic_s: float
     unix_s: float
+    local_s: float
+    """``unix_s`` extrapolates the other members' clocks by the monotonic one, so it cannot confirm that."""
     data_index: int
+
+    def age_s(self, now: _Sighting) -> float:
+        """Return the age by the time of day. It is negative if a clock was set back."""
+        return min(now.unix_s - self.unix_s, now.local_s - self.local_s)
 
 
 class Sightings:
@@ -79,14 +90,16 @@ class Sightings:
     def note(self, monotonic_s: float, index: int) -> None:
         """Record the cluster's current index."""
         keep_s, recent, unconfirmed = self._keep_s, self._recent, self._unconfirmed
-        unix_s = self._clock.countdown_start_us() / 1e6
+        now = _Sighting(
+            monotonic_s, self._clock.countdown_start_us() / 1e6, self._clock.local(), index
+        )
         if not recent or monotonic_s - recent[-1].monotonic_s >= keep_s / _SIGHTINGS_MAX:
-            recent.append(_Sighting(monotonic_s, unix_s, index))
+            recent.append(now)
         while len(recent) > 1 and recent[0].monotonic_s <= monotonic_s - keep_s:
             unconfirmed.append(recent.popleft())
-        while unconfirmed and not 0 <= unix_s - unconfirmed[0].unix_s < keep_s:
+        while unconfirmed and not 0 <= unconfirmed[0].age_s(now) < keep_s:
             sighting = unconfirmed.popleft()
-            if sighting.unix_s <= unix_s:  # otherwise the time of day was set back
+            if sighting.age_s(now) >= 0:
                 self.old_upto = sighting.data_index
 
 

@@ -26,6 +26,7 @@ class ExpiringLeader(Leader):
     def __init__(self, engine, level=LEVEL, **settings):
         super().__init__(engine, level, **settings)
         self.running_s = 0.0
+        self.extrapolation_error_s = 0
         self.unconfirmed = set()
         self.restart()
 
@@ -39,7 +40,10 @@ class ExpiringLeader(Leader):
         return 0 < stamp_us <= self.countdown_start_us() and stamp_us not in self.unconfirmed
 
     def countdown_start_us(self):
-        return int(self.now * 1e6)
+        return int((self.now + self.extrapolation_error_s) * 1e6)
+
+    def local(self):
+        return self.now
 
     def expire(self):
         """Run passes until there is nothing to do, and return the number of entries that they wrote."""
@@ -182,6 +186,18 @@ def test_jump_of_the_monotonic_clock_erases_nothing(leader):
     leader.expire()
     leader.running_s += 2 * KEEP
     assert leader.wait(DAY) == 0
+
+
+def test_monotonic_clock_does_not_confirm_itself_through_the_other_members_clocks(leader):
+    """It lags while their readings are extrapolated, and then jumps."""
+    leader.write(KvSet(b"a", b"secret"))
+    leader.write(KvDelete(b"a"))
+    leader.extrapolation_error_s = -KEEP
+    leader.policy.sightings.note(leader.running_s, leader.store.data_index)
+    leader.extrapolation_error_s = 0
+    leader.running_s += KEEP
+    assert leader.wait(KEEP - HOUR) == 0
+    assert leader.wait(2 * HOUR) == 1
 
 
 def test_idle_pass_reads_no_old_changes(leader):
