@@ -15,14 +15,12 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.concurrency import callbacks, runtime
 from kvnode.client.modify import modify_key
 from kvnode.errors import LockLost, NotNow
-
-T = TypeVar("T")
 
 _PAUSE_S: Final = 1.0
 """The delay before campaigning again after the lock was lost or the cluster was unreachable."""
@@ -64,7 +62,7 @@ class Replicated[T]:
         return value
 
 
-class ReplicatedList(Replicated[list[T]]):
+class ReplicatedList[T](Replicated[list[T]]):
     """A list that is stored in one key, so it must fit the value size limit (512 KiB by default)."""
 
     def __init__(self, client: KvnodeClient, name: str) -> None:

@@ -11,7 +11,7 @@ import asyncio
 import inspect
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field, is_dataclass
-from typing import Annotated, Any, TypeVar, get_type_hints
+from typing import Annotated, Any, get_type_hints
 
 import typer
 
@@ -22,7 +22,6 @@ from kvnode.client.environment import DEFAULT_ADDRESS, VARIABLES, Environment
 from kvnode.client.results import parse_object
 from kvnode.errors import KvnodeError
 
-T = TypeVar("T")
 _METAVARS = {"--client-cert": "FILE", "--client-key": "FILE", "--auth-method": "NAME"}
 
 CommandTimeout = Annotated[
@@ -93,7 +92,7 @@ class ClusterAccess:
         client.requester.use_plain_sender()
         return client
 
-    def call(self, call: Callable[[KvnodeClient], Coroutine[Any, Any, T]]) -> T:
+    def call[T](self, call: Callable[[KvnodeClient], Coroutine[Any, Any, T]]) -> T:
         """Run ``call`` with a new client in a new event loop, and return its result."""
 
         async def run() -> T:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
-from typing import Final, Literal, NamedTuple, TypeVar
+from typing import Final, Literal, NamedTuple
 
 from kvnode.client.results import KVPair
 from kvnode.client.routes import raw_value
@@ -15,7 +15,6 @@ LOCK_FLAGS: Final = 3304740253564472344
 SEMAPHORE_FLAGS: Final = 16210313421097356768
 """The flags with which Consul's clients mark the keys of locks and semaphores."""
 
-_T = TypeVar("_T")
 OnConflict = Literal["fail", "skip", "overwrite"]
 CHANGED_AGAIN: Final = "it was changed again"
 EXPIRED: Final = "its TTL expired"
@@ -75,7 +74,7 @@ class Source:
     def without(self, excluded: Sequence[str], prefix: str) -> Source:
         """Return the source without some keys and folders, which are named as if it were at ``prefix``."""
 
-        def included(items: Mapping[str, _T]) -> dict[str, _T]:
+        def included[T](items: Mapping[str, T]) -> dict[str, T]:
             return {
                 name: item
                 for name, item in items.items()

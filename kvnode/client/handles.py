@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncContextDecorator, suppress
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from kvnode.client.concurrency import runtime
 from kvnode.client.concurrency.background import Cleanups, ThreadJob, Work
@@ -21,8 +21,6 @@ from kvnode.client.holding import Holding, Lock, LockBusy, Session
 from kvnode.client.live_config import LiveConfig
 from kvnode.client.registration import Registration
 from kvnode.errors import BadRequest, LockLost
-
-S = TypeVar("S", bound=Session)
 
 
 class Startable:
@@ -175,7 +173,7 @@ class _AsyncStartable(Startable, AsyncContextDecorator):
         await self._close()
 
 
-class _AsyncHolder(Holder[S], AsyncContextDecorator):
+class _AsyncHolder[S: Session](Holder[S], AsyncContextDecorator):
     async def __aenter__(self) -> S:
         holding = await self._enter()
         holding.block = await asyncio.timeout(None).__aenter__()

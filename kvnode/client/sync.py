@@ -11,7 +11,7 @@ import threading
 import weakref
 from collections.abc import Callable, Coroutine
 from functools import partial, wraps
-from typing import Any, Concatenate, Protocol, Self, TypeVar
+from typing import Any, Concatenate, Protocol, Self
 
 from kvnode.client.catalog_results import ServiceInstance
 from kvnode.client.client import KvnodeClient
@@ -31,12 +31,8 @@ from kvnode.client.sync_handles import (
 from kvnode.client.transactions import Transaction
 from kvnode.errors import ClientClosed
 
-R = TypeVar("R")
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
-
-def _same_signature[**P](
+def _same_signature[**P, T](
     other: Callable[Concatenate[Any, P], Any],
 ) -> Callable[[Callable[..., T]], Callable[Concatenate[SyncKvnodeClient, P], T]]:
     """Give a method the parameters and the documentation of an asynchronous one."""
@@ -85,10 +81,10 @@ def _finalize(client: KvnodeClient, processes: dict[int, Calls]) -> None:
         _close(client, processes)
 
 
-class _Items(Protocol[T_co]):
+class _Items[T](Protocol):
     """A ``ChangeFeed`` or an asynchronous generator."""
 
-    def __anext__(self) -> Coroutine[Any, Any, T_co]: ...
+    def __anext__(self) -> Coroutine[Any, Any, T]: ...
 
     def aclose(self) -> Coroutine[Any, Any, None]: ...
 
@@ -149,7 +145,7 @@ class SyncIterator[T]:
             scope.cancel()
         CancelScope().run(self._cleanup())
 
-    def _read(self, read: Callable[[], Coroutine[Any, Any, R]]) -> R:
+    def _read[R](self, read: Callable[[], Coroutine[Any, Any, R]]) -> R:
         async def read_alone() -> R:
             await runtime.poll(lambda: self._busy.acquire(blocking=False))
             try:
@@ -255,7 +251,7 @@ class SyncKvnodeClient:
         self._client.requester = calls.requester
         return calls
 
-    def _run(self, work: Coroutine[Any, Any, T], *, is_cleanup: bool = False) -> T:
+    def _run[T](self, work: Coroutine[Any, Any, T], *, is_cleanup: bool = False) -> T:
         return self._calls().run(work, is_cleanup=is_cleanup)
 
     get = _blocking(KvnodeClient.get)

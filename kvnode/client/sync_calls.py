@@ -6,14 +6,12 @@ import asyncio
 import os
 import threading
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from kvnode.client.concurrency import runtime
 from kvnode.client.concurrency.scope import CancelScope
 from kvnode.client.network.requester import Requester
 from kvnode.errors import ClientClosed
-
-T = TypeVar("T")
 
 
 class Calls:
@@ -31,7 +29,7 @@ class Calls:
         """Whether the client was closed, or these are the calls of the parent of a fork."""
         return self._is_closed or self._process != os.getpid()
 
-    def run(
+    def run[T](
         self,
         work: Coroutine[Any, Any, T],
         scope: CancelScope | None = None,

@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from contextlib import AsyncContextDecorator, ContextDecorator
 from functools import wraps
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import Any, Final, Protocol, Self, TypeVar, cast
+from typing import Any, Final, Protocol, Self, cast
 
 from kvnode.client.durations import Duration
 from kvnode.client.handles import Holder, LockHolder, Startable
@@ -17,15 +17,11 @@ from kvnode.client.holding import Lock, Session
 from kvnode.client.live_config import LiveConfig
 from kvnode.client.registration import Registration
 
-S = TypeVar("S", bound=Session)
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
-
 _ABOVE_ASYNC_DEF: Final = "put it directly above the async def"
 
 
 class _Run(Protocol):
-    def __call__(self, work: Coroutine[Any, Any, T], *, is_cleanup: bool = False) -> T: ...
+    def __call__[T](self, work: Coroutine[Any, Any, T], *, is_cleanup: bool = False) -> T: ...
 
 
 class _Blocking(ContextDecorator):
@@ -39,7 +35,7 @@ class _Blocking(ContextDecorator):
         vars(blocking).update(vars(handle), _run=run, _asynchronous=handle)
         return blocking
 
-    def __call__(self, func: F) -> F:
+    def __call__[F: Callable[..., Any]](self, func: F) -> F:
         """Decorate a function. A coroutine function gets the behavior of ``async with``."""
         if _is_coroutine_function(func):
             return cast("F", self._around_coroutine(func))
@@ -133,7 +129,7 @@ class _SyncStartable(Startable, _Blocking):
         self.close()
 
 
-class _SyncHolder(Holder[S], _Blocking):
+class _SyncHolder[S: Session](Holder[S], _Blocking):
     def __enter__(self) -> S:
         return self._run(self._enter()).value
 

@@ -15,7 +15,7 @@ from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
-from typing import IO, Any, Final, TypeVar
+from typing import IO, Any, Final
 from urllib.parse import urlsplit
 
 from kvnode.cli.archives.archive_folder import PREFIX, Archive, ArchiveFolder, timestamp
@@ -23,8 +23,6 @@ from kvnode.cli.streams import print_message
 from kvnode.common.net.backoff import Backoff
 from kvnode.common.text.decoding import BYTE_ORDER_MARK
 from kvnode.errors import BadRequest, KvnodeError
-
-T = TypeVar("T")
 
 SCHEME: Final = "s3://"
 _CREDENTIALS: Final = (
@@ -187,7 +185,7 @@ class Archives:
             max((item["last_modified"] for item in objects), default=None),
         )
 
-    def _call(self, work: Callable[[], T]) -> T:
+    def _call[T](self, work: Callable[[], T]) -> T:
         """Call the library, retry transient failures, and translate its exceptions, which hold no secret."""
         from obstore.exceptions import BaseError
 

@@ -18,7 +18,7 @@ from contextlib import nullcontext
 from math import inf
 from operator import itemgetter
 from time import monotonic
-from typing import Final, TypeVar
+from typing import Final
 
 from kvnode.cli.bench.channel import Channel, Connected, Event, Job, Outcome, Report, Start, Stop
 from kvnode.cli.bench.load import BenchmarkRun, Observers
@@ -29,7 +29,6 @@ _START_DELAY_S: Final = 0.05
 """The time for all workers to learn when the load starts."""
 _STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _TIME: Final = itemgetter(0)
-_M = TypeVar("_M", Connected, Report)
 
 
 class _Worker:
@@ -51,7 +50,7 @@ class _Worker:
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
-    async def receive(self, kind: type[_M]) -> _M:
+    async def receive[M: (Connected, Report)](self, kind: type[M]) -> M:
         message = await self.channel.receive()
         if message is None:
             raise KvnodeError(

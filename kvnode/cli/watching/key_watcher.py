@@ -11,7 +11,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from kvnode.cli.output import print_message
 from kvnode.cli.watching.key_groups import (
@@ -33,8 +33,6 @@ from kvnode.common.formats import Item
 from kvnode.common.net.backoff import Backoff
 from kvnode.common.scheduling.tasks import cancel_all, running
 from kvnode.errors import KvnodeError, NotNow, PermissionDenied
-
-T = TypeVar("T")
 
 WAIT_S: Final = 60.0
 SETTLE_S: Final = 0.5
@@ -339,7 +337,7 @@ class KeyWatcher:
             self._arrival.set()
         self._latest[target] = state
 
-    async def _persisting(self, name: object, request: Callable[[], Awaitable[T]]) -> T:
+    async def _persisting[T](self, name: object, request: Callable[[], Awaitable[T]]) -> T:
         """Retry every error, unless there are many queries and only some of them get a connection."""
         rejections = 0
         failing_since = math.inf
@@ -365,7 +363,7 @@ class KeyWatcher:
                 self._note_success(name)
                 return result
 
-    async def _retrying(self, request: Callable[[], Awaitable[T]]) -> T:
+    async def _retrying[T](self, request: Callable[[], Awaitable[T]]) -> T:
         while True:
             try:
                 result = await request()

@@ -19,9 +19,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 CURRENT: Final[ContextVar[CancelScope | None]] = ContextVar("kvnode_scope", default=None)
 """The scope of the running coroutine, or None if asyncio runs it."""
@@ -48,7 +46,7 @@ class CancelScope:
         # Reentrant, because a signal handler may cancel the call that it has interrupted.
         self._waking = _thread.RLock()
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine to its end."""
         token = CURRENT.set(self)
         self._hide_hooks()
@@ -145,7 +143,7 @@ class CancelScope:
         wake = partial(sockets[0].shutdown, socket.SHUT_RDWR)
         return self._wait(partial(first_ready, sockets, write), wake, limit_s)
 
-    def _wait(self, block: Callable[[float], T], wake: Callable[[], None], left_s: float) -> T:
+    def _wait[T](self, block: Callable[[float], T], wake: Callable[[], None], left_s: float) -> T:
         """Call ``block`` until its result is true. The limit holds even if a test has frozen the clock."""
         end = time.monotonic() + left_s
         while True:

@@ -17,14 +17,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from itertools import chain, zip_longest
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvnode.client.concurrency import runtime
 from kvnode.client.concurrency.scope import Expired
 from kvnode.client.network.resolver import Addresses
 from kvnode.common.net.keepalive import enable_keepalive, expect_body
-
-T = TypeVar("T")
 
 _BLOCK_BYTES: Final = 64 << 10
 _LINE_BYTES_MAX: Final = 1 << 20
@@ -102,7 +100,7 @@ class Channel:
             raise ConnectionError("the server closed it")
         self._unread += data
 
-    async def _complete(self, operation: Callable[[], T]) -> T:
+    async def _complete[T](self, operation: Callable[[], T]) -> T:
         while True:
             with suppress(ssl.SSLWantReadError):
                 return operation()

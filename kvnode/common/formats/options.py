@@ -5,9 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class AmbiguousInput(ValueError):
@@ -43,7 +40,7 @@ class ReadOptions:
     warn: Callable[[str], object] = lambda _message: None
     """Receives a message, without values, for each place that could also be read differently."""
 
-    def select(self, documents: Sequence[T]) -> Sequence[T]:
+    def select[T](self, documents: Sequence[T]) -> Sequence[T]:
         """Return the chosen documents of a file, in the order in which they are merged.
 
         Raises:

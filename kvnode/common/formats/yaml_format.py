@@ -28,9 +28,8 @@ def load(text: str) -> list[Any]:
     documents = []
     aliases = _AliasMeter()
     try:
-        if (
-            len(text) > DOCUMENT_NODES.maximum
-        ):  # composing a node takes far more memory than parsing it
+        # Composing a node takes far more memory than parsing it.
+        if len(text) > DOCUMENT_NODES.maximum:
             nodes = (each for each in yaml.parse(text, Loader) if isinstance(each, yaml.NodeEvent))
             DOCUMENT_NODES.check_partial(sum(1 for _ in islice(nodes, DOCUMENT_NODES.maximum + 1)))
         loader = Loader(text)

@@ -11,11 +11,9 @@ import math
 import re
 from binascii import a2b_base64
 from collections.abc import Container
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvnode.common.limits import JSON_DEPTH, JSON_VALUES
-
-T = TypeVar("T")
 
 UINT64_MAX = 2**64 - 1
 _UINT64: Final[Container[int]] = range(UINT64_MAX + 1)
@@ -194,7 +192,7 @@ class JsonFields:
             f"json: cannot unmarshal {shown} into Go struct field {self._inside}.{name} of type {kind}"
         )
 
-    def typed(self, name: str, wanted: type[T], kind: str) -> T | None:
+    def typed[T](self, name: str, wanted: type[T], kind: str) -> T | None:
         """Return a field of type ``wanted``, or None if it is missing. Errors name the Go type ``kind``."""
         value = self.get(name)
         if value is not None and not isinstance(value, wanted):

@@ -11,12 +11,10 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from contextlib import closing
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 from weakref import WeakKeyDictionary
 
 from kvnode.common.scheduling.steps import Steps, drain
-
-T = TypeVar("T")
 
 _MIN_FRACTION: Final = 1 / 6
 """The fraction of its budget that a kind of work gets no matter how late it starts."""
@@ -163,7 +161,7 @@ class WorkQueue:
             self._is_due = True
             (self._loop or asyncio.get_running_loop()).call_soon(self._run_slice)
 
-    async def run(self, steps: Steps[T]) -> T:
+    async def run[T](self, steps: Steps[T]) -> T:
         """Queue work, and return its result in a later iteration than its last step."""
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         work = _completing(steps, future)

@@ -8,16 +8,14 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Generator
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 Job = Callable[[], None]
 """Blocking disk I/O that a generator hands to its caller. Any thread may run it, and the generator must
 not be resumed until it has finished.
 """
 
-Steps = Generator[Any, None, T]
+type Steps[T] = Generator[Any, None, T]
 """A generator that yields None after each step of a few microseconds, or a ``Job``, and returns its
 result.
 """
@@ -69,7 +67,7 @@ class Stopwatch:
         self._clock = clock
         self.seconds = 0.0
 
-    def timed(self, work: Steps[T], stride: int) -> Steps[T]:
+    def timed[T](self, work: Steps[T], stride: int) -> Steps[T]:
         """Run ``stride`` steps of ``work`` per step, and add their duration to ``seconds``."""
         while True:
             started = self._clock()

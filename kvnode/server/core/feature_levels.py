@@ -31,7 +31,7 @@ Nothing else is needed. Until the level is in effect, every node rejects the req
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final, NamedTuple, TypeVar, get_args, get_type_hints
+from typing import Any, Final, NamedTuple, get_args, get_type_hints
 
 from kvnode.server.core.features import RELEASES, Feature
 
@@ -39,8 +39,6 @@ LEVEL: Final = max(RELEASES)
 """The highest level that this build supports. It applies the log entries of all lower levels."""
 LEVEL_FLOOR: Final = 7
 """The lowest level at which this build serves clients and accepts peers: that of the previous release."""
-
-T = TypeVar("T", bound=type)
 
 
 class _Shape(NamedTuple):
@@ -61,7 +59,7 @@ class _Shape(NamedTuple):
 _SHAPES: Final[dict[type, _Shape]] = {}
 
 
-def since(
+def since[T: type](
     feature: Feature | None = None, /, **fields: Feature | Mapping[int, Feature]
 ) -> Callable[[T], T]:
     """Declare the feature that a ``NamedTuple`` class, or some of its fields, requires.

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from kvnode.errors import KvnodeError
 from kvnode.server.core.raft.messages import Message
@@ -24,9 +24,7 @@ from kvnode.server.core.raft.types import (
     SnapshotMeta,
 )
 
-T = TypeVar("T")
-
-Done = Callable[[T | None, KvnodeError | None], None]
+type Done[T] = Callable[[T | None, KvnodeError | None], None]
 """A completion callback. It is called exactly once, with ``(value, None)`` or ``(None, error)``."""
 
 
@@ -278,7 +276,7 @@ class IdentityStore(Protocol):
 class Worker(Protocol):
     """Runs slow jobs (flushes, compactions, reading snapshots) off the event loop, one at a time."""
 
-    def submit(self, job: Callable[[], T], done: Done[T]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Done[T]) -> None:
         """Queue ``job`` on the worker. ``done`` is called later, on the event loop.
 
         An exception that is not a ``KvnodeError`` is wrapped in ``InvariantBroken``.

@@ -13,7 +13,7 @@ import uuid
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import dns.message
 import dns.query
@@ -22,8 +22,6 @@ from tests.suites.ecosystem.load_balancer import LoadBalancer
 from tests.support.ports import free_ports
 from tests.support.processes import Node, cluster_nodes
 from tests.support.waiting import block_until
-
-T = TypeVar("T")
 
 PROGRAMS: Final = os.environ.get("KVNODE_TEST_ECOSYSTEM", "")
 """The directory of the programs, which scripts/test_ecosystem.sh sets."""
@@ -215,7 +213,7 @@ class Testbed:
         }
         return {"env": environment, "cwd": self.directory, "stdin": subprocess.DEVNULL}
 
-    def until(self, poll: Callable[[], T | None]) -> T:
+    def until[T](self, poll: Callable[[], T | None]) -> T:
         """Return the first true result of ``poll``. A failed request counts as a false result."""
 
         def attempt() -> T | None:

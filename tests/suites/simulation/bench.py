@@ -13,7 +13,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from kvnode.errors import KvnodeError, NotNow, TookEffect
 from kvnode.server.api.http.messages import Response
@@ -39,8 +39,7 @@ from tests.support.store.memory import MemoryEngine, MemoryEngineFactory
 if TYPE_CHECKING:
     from tests.suites.simulation.swarm import Swarm
 
-T = TypeVar("T")
-OnResponse = Callable[[T | None, KvnodeError | None], None]
+type OnResponse[T] = Callable[[T | None, KvnodeError | None], None]
 CommitListener = Callable[[int, Command, Value], None]
 
 
@@ -177,7 +176,7 @@ class Bench:
 
     # -- requests -----------------------------------------------------------------------------
 
-    def request(
+    def request[T](
         self,
         client: Client,
         node: SimNode,
@@ -270,7 +269,7 @@ class Bench:
 
         self.request(client, node, text, send, checked)
 
-    def read(
+    def read[T](
         self,
         client: Client,
         node: SimNode,

@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from kvnode.common.scheduling.alarm import Alarm
 
@@ -24,8 +24,6 @@ LONG_S: Final = 10.0
 _RESERVED_DIVISOR: Final = 4
 _POLL_S: Final = 0.05
 """The interval at which overdue probes are aborted while others wait."""
-
-T = TypeVar("T")
 
 
 class ProbeSlots:
@@ -45,7 +43,7 @@ class ProbeSlots:
         self._alarm = Alarm(self._abort_overdue)
         self.waiting = 0
 
-    async def run(self, probe: Callable[[], Awaitable[T]], *, is_slow: bool) -> T:
+    async def run[T](self, probe: Callable[[], Awaitable[T]], *, is_slow: bool) -> T:
         """Run a probe in a slot. ``is_slow`` means that its previous run took longer than ``QUICK_S``.
 
         Raises:

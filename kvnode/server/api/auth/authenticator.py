@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from kvnode.common.gocompat.go_text import quote
 from kvnode.errors import Overloaded
@@ -17,8 +17,6 @@ from kvnode.server.api.auth.key_sets import KeySet, KeySets
 from kvnode.server.api.auth.method_config import JwtConfig, MethodConfig, load_config
 from kvnode.server.config import Config
 from kvnode.server.core.acl.models import AuthMethod
-
-T = TypeVar("T")
 
 _REVIEWS_MAX: Final = 32
 """The maximum number of concurrent requests to Kubernetes API servers."""
@@ -93,7 +91,7 @@ class Authenticator:
             if not keys.keys:
                 raise LoginError("the provider publishes no usable signing key")
 
-    async def compute(self, job: Callable[[], T]) -> T:
+    async def compute[T](self, job: Callable[[], T]) -> T:
         """Run the CPU-bound part of a login in a thread, one job at a time."""
         async with slot(self._thread):
             running = asyncio.get_running_loop().run_in_executor(None, job)

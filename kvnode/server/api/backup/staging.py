@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvnode.errors import DiskNearlyFull, InvariantBroken, KvnodeError, NotNow, Timeout
 from kvnode.server.api.backup.report import RestoreFailed
@@ -20,8 +20,6 @@ from kvnode.server.replication.ports import Done
 from kvnode.server.replication.replica.facade import Consistency, ReplicaFacade
 from kvnode.server.replication.replica.futures import wait_for
 from kvnode.server.replication.space.thresholds import Thresholds
-
-T = TypeVar("T")
 
 RETRY_S: Final = 0.2
 STALLED_S: Final = 60.0
@@ -127,7 +125,7 @@ class Staging:
         request = partial(self._replica.await_restore_prepared, wait_s)
         await self._retry_while_disk_full(partial(wait_for, request))
 
-    async def _retry_while_disk_full(self, step: Callable[[], Awaitable[T]]) -> T:
+    async def _retry_while_disk_full[T](self, step: Callable[[], Awaitable[T]]) -> T:
         """Repeat a step for a while if a node lacks disk space, because compactions use some briefly."""
         time = asyncio.get_running_loop().time
         deadline = time() + SPACE_WAIT_S
@@ -170,7 +168,7 @@ class Staging:
         """Wait until this node has applied every write that was acknowledged before."""
         await _with_retries(partial(self._replica.read, Consistency.CONSISTENT), STALLED_S)
 
-    async def read(self, read: Callable[[View], T]) -> T:
+    async def read[T](self, read: Callable[[View], T]) -> T:
         """Call ``read`` with a linearizable view, in a thread because the catalog may be large.
 
         Raises:

@@ -10,7 +10,7 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from kvnode.common.scheduling import budget_table
 from kvnode.common.scheduling.budget import TimeBudget, WorkQueue, deadline
@@ -25,8 +25,6 @@ from kvnode.server.core.store.encoding.catalog import CRITICAL, PASSING, Node
 from kvnode.server.core.store.lists.reading import list_version, read_list
 from kvnode.server.core.store.lists.sources import Instances, Sized
 from kvnode.server.core.store.readable import ReadableStore
-
-T = TypeVar("T")
 
 _STARTS_MIN: Final = 4
 """The number of lookups that may start in an event-loop iteration even if its time budget is used up.
@@ -141,7 +139,7 @@ class CatalogCache:
             lookup.steps.close()
             lookup.end.set_result(None)
 
-    def find(self, question: object, version: object, begin: Callable[[], Steps[T]]) -> T:
+    def find[T](self, question: object, version: object, begin: Callable[[], Steps[T]]) -> T:
         """Return a cached result, or compute it.
 
         Args:
@@ -197,7 +195,7 @@ class CatalogCache:
 
     # -- lookups --------------------------------------------------------------------------------------
 
-    def _read(self, question: object, read: Callable[[CatalogReader], Steps[T]]) -> T:
+    def _read[T](self, question: object, read: Callable[[CatalogReader], Steps[T]]) -> T:
         store = self._store
         assert store is not None, "call use_store first"
 

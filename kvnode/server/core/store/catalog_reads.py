@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from itertools import islice
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from kvnode.server.core.store.encoding.catalog import (
     CHECK_INDEX,
@@ -45,8 +45,6 @@ from kvnode.server.core.store.encoding.records import (
     key_range,
 )
 from kvnode.server.core.store.engine import Row, RowSource
-
-T = TypeVar("T")
 
 EachRow = Callable[[bytes, bytes], Iterator[Row | None]]
 """Yields the rows of a range, fetching a few at a time (see ``View.each_row``)."""
@@ -106,7 +104,7 @@ class CatalogReader:
             return shared
         return None
 
-    def _get(self, raw: bytes, decode: Callable[[bytes, bytes], T]) -> T | None:
+    def _get[T](self, raw: bytes, decode: Callable[[bytes, bytes], T]) -> T | None:
         return find(self._source.get, raw, decode)
 
     # -- lists --------------------------------------------------------------------------------------
@@ -163,7 +161,7 @@ class CatalogReader:
         with closing(self._source.scan(last + b"\0" if last else start, stop)) as rows:
             return list(islice(rows, limit))
 
-    def _decoded(
+    def _decoded[T](
         self, table: bytes, prefix: bytes, decode: Callable[[bytes, bytes], T]
     ) -> Iterator[T | None]:
         for row in self._rows(table, prefix):

@@ -203,8 +203,9 @@ class Store(ReadableStore):
         self,
         entries: Sequence[tuple[int, Command | None]],
         rows_max: int = sys.maxsize,
-        stamps: dict[int, bytes] | None = None,
         bytes_max: int = sys.maxsize,
+        *,
+        stamps: dict[int, bytes] | None = None,
     ) -> Steps[list[Result]]:
         """Like ``apply_batch``, but in steps, so that the event loop is not blocked.
 

@@ -6,12 +6,10 @@ import asyncio
 import threading
 from collections import deque
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from kvnode.errors import InvariantBroken, KvnodeError, MustStop, Overloaded
 from kvnode.server.replication.ports import Done
-
-T = TypeVar("T")
 
 JOBS_MAX = 10_000
 """The maximum queue length. Jobs are snapshot chunks and flushes, which are submitted one after another."""
@@ -34,7 +32,7 @@ class ThreadWorker:
         self._thread = threading.Thread(target=self._work, name="kvnode-worker", daemon=True)
         self._thread.start()
 
-    def submit(self, job: Callable[[], T], done: Done[T]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Done[T]) -> None:
         """Queue a job. If the queue is full or closed, ``done`` gets ``Overloaded`` and the job does
         not run.
         """

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import count
-from typing import TypeVar
 
 from kvnode.errors import KvnodeError
 from kvnode.server.replication.disk.identity import OpenedIdentity, new_run, open_identity
 from kvnode.server.replication.disk.identity_store import IdentityFile
 from kvnode.server.replication.ports import Done
 from tests.support.disk import SimDisk
-
-T = TypeVar("T")
 
 
 def opened(
@@ -31,7 +28,7 @@ class InlineWorker:
     def __init__(self) -> None:
         self.jobs: list[Callable[[], None]] = []
 
-    def submit(self, job: Callable[[], T], done: Done[T]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Done[T]) -> None:
         def run() -> None:
             try:
                 value = job()

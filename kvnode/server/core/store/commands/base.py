@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple, Protocol, Self, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, Self
 
 from kvnode.common.scheduling.steps import Steps
 from kvnode.errors import BadRequest
@@ -48,7 +48,6 @@ Extent = tuple[Command, tuple[bytes, bytes], int]
 """A command, the range of raw keys that determines its cost, and the cost of each row in deleted keys."""
 SessionUse = tuple[int, str, bytes | None]
 """The position of an operation, its session, and the key that it locks or None if it destroys the session."""
-H = TypeVar("H", bound=Handler)
 
 INTERNAL: Final = None
 """The ``permissions`` of a command that only nodes propose. No token may send it."""
@@ -100,7 +99,7 @@ class Declaration[C: Command]:
     result_bytes: Callable[[C], int] | None = None
     """Returns the maximum size of a result that can be large."""
 
-    def __call__(self, handler: H) -> H:
+    def __call__[H: Handler](self, handler: H) -> H:
         """Register the command with its handler."""
         assert all(other.number != self.number for other in DECLARATIONS.values()), "number in use"
         DECLARATIONS[self.kind], HANDLERS[self.kind] = self, handler

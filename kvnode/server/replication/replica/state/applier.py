@@ -258,7 +258,9 @@ class Applier:
         # The engine checks its free space only between batches, with a margin of a few write buffers.
         bytes_max = self._node.settings.write_buffer_bytes // 2
         while batch:
-            results = yield from store.applying(batch, BATCH_ROWS_MAX, self._stamps, bytes_max)
+            results = yield from store.applying(
+                batch, BATCH_ROWS_MAX, bytes_max, stamps=self._stamps
+            )
             if pending.has_proposed:
                 for entry, result in zip(committed, results, strict=False):
                     pending.applied(entry.index, entry.term, result)

@@ -77,7 +77,6 @@ from kvnode.server.replication.replica.futures import catch_up, wait_for
 
 _LOG = structlog.get_logger("kvnode.http")
 
-V = TypeVar("V")
 D = TypeVar("D", Policy, Template, Role, AuthMethod, BindingRule)
 
 _EXPIRY_SCAN_TOKENS: Final = 100
@@ -146,7 +145,7 @@ class AclRows:
         GIL.
         """
 
-    def read(
+    def read[V](
         self,
         request: Request,
         find: Callable[[IndexedRows], V | None],

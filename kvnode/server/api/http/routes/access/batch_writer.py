@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from kvnode.common.scheduling.tasks import spawn
 from kvnode.errors import KvnodeError
@@ -29,8 +29,6 @@ from kvnode.server.core.store.results import Refused, Result
 from kvnode.server.replication.ports import Done
 from kvnode.server.replication.replica.facade import ReplicaFacade
 from kvnode.server.replication.replica.futures import catch_up, wait_for
-
-T = TypeVar("T")
 
 _BATCH_OBJECTS_MAX: Final = 50
 """It is below the number of tokens that ``expired_token_rows`` examines, so that their removal keeps up."""
@@ -88,7 +86,7 @@ class BatchWriter:
         self._task: asyncio.Task[None] | None = None
         """Runs while the queue is not empty."""
 
-    async def write(self, build: Callable[[IndexedRows], Addition[T] | None]) -> T | None:
+    async def write[T](self, build: Callable[[IndexedRows], Addition[T] | None]) -> T | None:
         """Store an object and return its result, or return None if ``build`` did.
 
         ``build`` receives the current ACLs, and may be called several times.
