@@ -219,9 +219,19 @@ def test_parts_of_the_gate_keep_their_scope() -> None:
     assert "KVNODE_TEST_KUBERNETES=compiled" in steps["kubernetes"]["cluster"]
     sources = {command[-1] for command in steps["install"].values()}
     assert sources == {"wheel", "git-url", "scripts.release_check.checkout"}
-    assert "--count=250" in steps["simulator"]["seeds"]
     for name in ("aliases", "applications", "guide", "image", "production"):
         assert "mark.gate" in (ROOT / f"tests/suites/deployment/live/test_{name}.py").read_text()
+
+
+@pytest.mark.parametrize(("name", "total"), [("simulator", 250), ("long-simulator", 3000)])
+def test_simulator_runs_each_seed_once_in_short_steps(name: str, total: int) -> None:
+    (part,) = (each for each in (*gate_parts(), *scheduled_parts()) if each.name == name)
+    seeds: list[int] = []
+    for command in part.steps(7).values():
+        first, count = (int(option.partition("=")[2]) for option in command[-2:])
+        assert count <= 125
+        seeds += range(first, first + count)
+    assert seeds == list(range(7, 7 + total))
 
 
 EXAMPLE_TESTS: Final = """

@@ -16,6 +16,8 @@ Steps = dict[str, Command]
 PYTHON: Final = ".venv/bin/python"
 _TOOLS: Final = ("make", "system-packages", "tools")
 _DURATIONS: Final = "--durations=0 --durations-min=5"
+_SEEDS_PER_STEP: Final = 125
+"""An interruption loses the current step, which takes a few minutes."""
 _SOAK_FOLDERS: Final = {"chaos": "tests/suites/chaos/", "suites": "tests/suites/", "packages": ""}
 """A file belongs to the first part whose folder contains it."""
 
@@ -86,7 +88,10 @@ def _gate_installations(seed: int) -> Steps:
 def _simulator(count: int, seed: int) -> Steps:
     """Run a fixed number of seeds. With a time limit, a repeat might not reach the seed that failed."""
     command = [PYTHON, "-m", "tests.suites.simulation.soak"]
-    return {"seeds": [*command, f"--seed={seed}", f"--count={count}"]}
+    return {
+        f"from-{first}": [*command, f"--seed={first}", f"--count={_SEEDS_PER_STEP}"]
+        for first in range(seed, seed + count, _SEEDS_PER_STEP)
+    }
 
 
 def _soak(name: str, seed: int) -> Steps:
