@@ -13,10 +13,13 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from pathlib import Path
 from typing import Final
 
 UNITS: Final = Path("/etc/systemd/system")
+POLL_S: Final = 0.05
+"""Portable builds of Python lack ``os.pidfd_open``, which would make polling unnecessary."""
 
 
 def without_privileges(settings: dict[str, str]) -> list[str]:
@@ -55,15 +58,16 @@ def start(unit: str) -> None:
         )
         Path(f"/run/{unit}.pid").write_text(str(process.pid))
         if settings.get("Type") == "notify":
-            ready, _, _ = select.select([notices, os.pidfd_open(process.pid)], [], [])
-            if notices not in ready:
-                sys.exit(Path(log.name).read_text())
+            while not select.select([notices], [], [], POLL_S)[0]:
+                if process.poll() is not None:
+                    sys.exit(Path(log.name).read_text())
 
 
 def stop(unit: str) -> None:
-    process = os.pidfd_open(int(Path(f"/run/{unit}.pid").read_text()))
-    signal.pidfd_send_signal(process, signal.SIGTERM)
-    select.select([process], [], [])
+    pid = int(Path(f"/run/{unit}.pid").read_text())
+    os.kill(pid, signal.SIGTERM)
+    while Path(f"/proc/{pid}").exists():
+        time.sleep(POLL_S)
 
 
 if __name__ == "__main__":
