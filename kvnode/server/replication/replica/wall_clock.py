@@ -4,6 +4,9 @@ Every node regularly reads the voters' clocks. With three or more clocks, includ
 tell that its own is wrong, and then uses the median. With two, it can only report that they differ.
 In both cases, a deadline permits a deletion only after at least two clocks have passed it. A lone node
 counts its running time instead (``known_time``).
+
+The age of the readings is measured by both local clocks. If they disagree, the wall clock has jumped or the
+monotonic one has lagged, as on a suspended machine. The readings then confirm nothing, and are taken again.
 """
 
 from __future__ import annotations
@@ -64,6 +67,8 @@ class WallClock:
         self._readings: list[float] = []
         """The times that other members reported in the last round, in ascending order."""
         self.read_at = -math.inf
+        self._offset = local() - node.scheduler.time()
+        """The local time of day minus the monotonic time, at ``read_at``."""
         self._next_at = -math.inf
         self._running = RunningTime(node.identity.running_time)
         self._running.observe(local(), node.scheduler.time())
@@ -123,11 +128,16 @@ class WallClock:
 
     def _has_readings(self) -> bool:
         age_s = self._node.scheduler.time() - self.read_at
-        return bool(self._readings) and age_s <= _READINGS_AGE_MAX_S and not self._is_alone()
+        is_current = age_s <= _READINGS_AGE_MAX_S and abs(self._drift_s()) <= ERROR_MAX_S
+        return bool(self._readings) and is_current and not self._is_alone()
+
+    def _drift_s(self) -> float:
+        """Return how much further the local wall clock has advanced since ``read_at`` than the monotonic."""
+        return self.local() - self._node.scheduler.time() - self._offset
 
     def _latest(self) -> float:
         """Return the latest time that it can be."""
-        age_s = self._node.scheduler.time() - self.read_at
+        age_s = self._node.scheduler.time() - self.read_at + max(0.0, self._drift_s())
         times = sorted([self.local(), *[reading + age_s for reading in self._readings]])
         return times[len(times) // 2]
 
@@ -164,9 +174,11 @@ class WallClock:
         if self._is_alone() and now >= self._saved_at + SAVE_INTERVAL_S:
             self._saved_at = now
             self._node.identity.save_running_time(self._running.encode())
-        if now < self._next_at or not (peers := self._peers()):
+        is_due = now >= self._next_at or abs(self._drift_s()) > ERROR_MAX_S
+        if not is_due or not (peers := self._peers()):
             return
         self._next_at = now + INTERVAL_S
+        offset = self.local() - now
         node, pending = self._node, len(peers)
         readings: list[float] = []
 
@@ -177,7 +189,7 @@ class WallClock:
             if is_prompt and value is not None and 0 <= value < _TIME_MAX:
                 readings.append(value)
             if not pending and readings and now >= self.read_at:
-                self._readings, self.read_at = sorted(readings), now
+                self._readings, self.read_at, self._offset = sorted(readings), now, offset
                 self._log_change()
 
         for peer in peers:

@@ -31,6 +31,23 @@ def test_wrong_clock_is_reported_and_outvoted(count: int, wrong: int, error_s: i
     assert not cluster.machines[wrong].replica.status().reason
 
 
+@pytest.mark.parametrize(("jump_s", "is_read_again"), [(0, False), (0.5, False), (60, True)])
+def test_clocks_are_read_early_only_after_a_jump(jump_s: float, is_read_again: bool) -> None:
+    cluster = SimulatedCluster(3).found()
+    machine = cluster.led_by(0)
+    clock = machine.replica.wall_clock
+    clock.read_now()
+    cluster.run(0.1)
+    before = clock.read_at
+    machine.clock_error_s = jump_s
+    cluster.run(2)
+    after = clock.read_at
+    assert (after != before) == is_read_again
+    cluster.run(5)
+    assert clock.read_at == after
+    assert clock.confirms(clock.time())
+
+
 @fails_with(WallClock.known, "tuple(self._running.spans)", "(Span(0.0, self.time()),)")
 def test_single_node_measures_the_lifetime_again_after_a_jump() -> None:
     cluster = SimulatedCluster(1).found()

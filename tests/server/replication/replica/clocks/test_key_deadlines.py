@@ -101,6 +101,31 @@ def test_unconfirmed_time_of_a_crashed_leader_is_not_believed():
     assert deadline <= expiry(cluster) <= deadline + 2 * LATE_S
 
 
+@fails_with(WallClock._drift_s, "self.local() - self._node.scheduler.time() - self._offset", "0.0")
+@pytest.mark.parametrize("suspended_s", [8, 7200])
+def test_key_written_after_a_suspension_gets_its_whole_ttl(suspended_s):
+    """The monotonic clocks stood still, so the last readings look recent."""
+    cluster = started()
+    cluster.run(2)
+    for machine in cluster.machines:
+        machine.clock_error_s = suspended_s
+    deadline = put(cluster, 20)
+    cluster.run(4)
+    cluster.transfer_leadership_to(1)
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
+@pytest.mark.parametrize("jump_s", [-7200, 0.5, 7200])
+def test_jump_of_the_leaders_clock_does_not_move_the_deadline(jump_s):
+    cluster = started()
+    cluster.run(2)
+    cluster.machines[0].clock_error_s = jump_s
+    deadline = put(cluster, 20)
+    cluster.run(4)
+    cluster.machines[0].kill()
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
 def test_countdown_from_the_future_is_replaced():
     cluster = started(errors=[7200])
     cluster.machines[2].kill()
