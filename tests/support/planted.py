@@ -25,7 +25,10 @@ def rewriting(target: Any, correct: str, wrong: str) -> Callable[[], Any]:
         # The enclosing class lets a method call ``super()``.
         source = "class _:\n" + textwrap.indent(source.replace(correct, wrong), " ")
         code = compile(source, "<planted bug>", "exec", __future__.annotations.compiler_flag)
-        for name in ("_", original.co_name):
+        generics = (
+            [f"<generic parameters of {original.co_name}>"] if function.__type_params__ else []
+        )
+        for name in ("_", *generics, original.co_name):
             code = next(c for c in code.co_consts if isinstance(c, CodeType) and c.co_name == name)
         function.__code__ = code
         try:
