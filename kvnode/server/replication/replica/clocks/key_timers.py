@@ -68,6 +68,8 @@ class KeyTimers:
         """The keys whose timer is to replace their countdown."""
         self._walked: bytes | None = None
         """The last key that the current scan has visited, or None if there is no scan."""
+        self._is_scan_due = False
+        """A scan is never restarted, because frequent changes would then keep it from the last keys."""
         self._basis: _Basis | None = None
         self._restored = -math.inf
         """The leader's time of the last restore."""
@@ -127,8 +129,10 @@ class KeyTimers:
         if basis != self._basis:
             if self._basis is not None and basis.grace_until != self._basis.grace_until:
                 self._read_clocks()
-            self._basis, self._walked = basis, b""
+            self._basis, self._is_scan_due = basis, True
             self._unstored.clear()
+        if self._walked is None and self._is_scan_due:
+            self._walked, self._is_scan_due = b"", False
         if self._walked is not None:
             self._walk(self._walked, known, basis.grace_until - self._clock.now)
         due = self._deadlines.take_due(self._clock.now, EXPIRY_BATCH_MAX)

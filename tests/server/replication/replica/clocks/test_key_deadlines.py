@@ -8,6 +8,7 @@ from kvnode.server.core.features import Feature
 from kvnode.server.core.store.commands.cluster import RaiseLevel
 from kvnode.server.core.store.commands.kv_copy import KvCopy
 from kvnode.server.core.store.commands.sessions import KvPut
+from kvnode.server.replication.replica.clocks import key_timers
 from kvnode.server.replication.replica.clocks.key_timers import GRACE_S, KeyTimers
 from kvnode.server.replication.replica.known_time import KnownTime
 from kvnode.server.replication.replica.wall_clock import WallClock
@@ -124,6 +125,22 @@ def test_jump_of_the_leaders_clock_does_not_move_the_deadline(jump_s):
     cluster.run(4)
     cluster.machines[0].kill()
     assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
+@fails_with(KeyTimers.run, "self._walked is None and self._is_scan_due", "self._is_scan_due")
+def test_repeated_steps_of_the_clock_do_not_starve_the_scan(monkeypatch):
+    monkeypatch.setattr(key_timers, "SCAN_BATCH_MAX", 1)
+    cluster = started()
+    cluster.run(2)
+    for number in range(150):
+        put(cluster, 1000, b"a%d" % number)
+    put(cluster, 10, b"last")
+    cluster.run(1)  # the next leader applies it as a follower
+    leader = cluster.transfer_leadership_to(1)
+    for step in range(12):
+        leader.clock_error_s = step % 2 * 1.5
+        cluster.run(3)
+    assert leader.replica.store.get(b"last") is None
 
 
 def test_countdown_from_the_future_is_replaced():
