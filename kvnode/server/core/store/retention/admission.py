@@ -213,7 +213,7 @@ class TrimmedChanges:
             if index != last_index:
                 if time_us - sampled_us >= _SAMPLE_PAUSE_US:
                     self._samples.add(last_index, last_us)
-                    self._samples.add(index - 1, time_us - 1)
+                    self._samples.add(index - 1, time_us - 2)  # keeps the bit that confirms it
                     self._hour_index = self._samples.index_at(time_us - _HOUR_US)
                     sampled_us = time_us
                 last_index = index

@@ -59,7 +59,7 @@ class RetentionPolicy:
             state: The counters of the retained changes.
             oldest: The ``oldest_changes`` that leave the window, if any.
             share: The limits for retained changes.
-            is_old: Whether changes of a Unix time in microseconds are no longer worth keeping.
+            is_old: Whether changes of a ``stamp_time`` are no longer worth keeping.
             excess_bytes: The size of the retained changes to evict even if they are within their share.
         """
         level = read_level(engine.get)

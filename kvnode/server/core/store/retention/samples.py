@@ -12,7 +12,7 @@ SAMPLES_MAX: Final = 256
 
 
 class Samples:
-    """The stored samples, and those that one trim adds. Times are Unix times in microseconds."""
+    """The stored samples, and those that one trim adds. Each time is a ``stamp_time``."""
 
     def __init__(self, get: Get) -> None:
         self._samples = read_samples(get)
@@ -32,12 +32,7 @@ class Samples:
 
     def horizon(self, is_old: Callable[[int], bool]) -> int:
         """Return the highest sampled index whose time is old, or 0."""
-        found = 0
-        for index, time_us in self._samples:
-            if not is_old(time_us):
-                break
-            found = index
-        return found
+        return max([index for index, time_us in self._samples if is_old(time_us)], default=0)
 
     def packed(self, reach: int) -> bytes:
         """Return the samples from ``reach`` on, thinned so that their distance grows with their age."""

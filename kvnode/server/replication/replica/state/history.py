@@ -17,11 +17,13 @@ from kvnode.errors import KvnodeError
 from kvnode.server.core.raft.types import Role
 from kvnode.server.core.store.commands.history import TrimHistory
 from kvnode.server.core.store.encoding.retention import read_retention
+from kvnode.server.core.store.encoding.ttls import Countdown
 from kvnode.server.core.store.engine import Engine
 from kvnode.server.core.store.results import Result
 from kvnode.server.core.store.retention.policy import RetentionPolicy
 from kvnode.server.core.store.retention.share import Share
 from kvnode.server.core.store.revisions import oldest_changes, trim_bound
+from kvnode.server.replication.replica.known_time import KnownTime
 from kvnode.server.replication.replica.node import NodeContext
 from kvnode.server.replication.replica.requests.intake import Intake
 from kvnode.server.replication.space.history_limit import HistoryLimit
@@ -42,13 +44,13 @@ class HistoryTrimmer:
         self,
         node: NodeContext,
         intake: Intake,
-        has_passed: Callable[[float, float], bool],
+        known_time: Callable[[], KnownTime],
         may_find_successor: Callable[[], bool],
     ) -> None:
         """The callbacks are those of ``WallClock`` and ``UnfitLeaderMonitor``."""
         self._node = node
         self._intake = intake
-        self._has_passed = has_passed
+        self._known_time = known_time
         self._may_find_successor = may_find_successor
         self._limit = HistoryLimit(node.volume.thresholds)
         self._reported_limit: int | None = None
@@ -163,10 +165,12 @@ class HistoryTrimmer:
             self._checked = self._state()
             return None
         plan = yield from self._policy.plan(
-            store.engine, state, oldest, share, self._is_old, excess
+            store.engine, state, oldest, share, self._age_test(), excess
         )
         return TrimHistory(trim_bound(oldest), recording, settings.history_bytes_max, plan)
 
-    def _is_old(self, time_us: int) -> bool:
-        keep_s = self._node.settings.history_keep_s
-        return self._has_passed(time_us / 1e6 + keep_s, keep_s)
+    def _age_test(self) -> Callable[[int], bool]:
+        """Return a test for whether a stamp is old, even if any one clock is or was wrong (RC-83)."""
+        known = self._known_time()
+        old_until_us = known.before(self._node.settings.history_keep_s) * 1e6
+        return lambda time_us: time_us <= old_until_us and known.can_read(Countdown(time_us, 0))

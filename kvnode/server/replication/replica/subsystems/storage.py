@@ -58,7 +58,7 @@ class Storage:
             node, applier, restorer, space, engines, snapshots, loaded=watchers.wake
         )
         self.history = HistoryTrimmer(
-            node, requests.intake, wall_clock.has_passed, members.unfit_leader.may_find_successor
+            node, requests.intake, wall_clock.known, members.unfit_leader.may_find_successor
         )
         self.history_expirer = HistoryExpirer(
             node, requests.intake, wall_clock, lambda: not requests.first_catch_up.is_pending

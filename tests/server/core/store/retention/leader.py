@@ -8,8 +8,10 @@ from kvnode.server.core.raft.types import Role
 from kvnode.server.core.store.commands.cluster import RaiseLevel
 from kvnode.server.core.store.commands.kv import KvSet
 from kvnode.server.core.store.encoding.history import STAMP_TIME
+from kvnode.server.core.store.encoding.ttls import stamp_time
 from kvnode.server.core.store.store import Store
 from kvnode.server.core.store.write_log import WriteLog
+from kvnode.server.replication.replica.known_time import KnownTime, Span
 from kvnode.server.replication.replica.state.history import HistoryTrimmer
 from kvnode.server.replication.space.thresholds import Thresholds
 from tests.support.store.checks import check
@@ -21,6 +23,9 @@ RESERVE = 1 << 20
 
 class Leader:
     """Applies commands at a time that the test advances, and trims as a leader does on each tick."""
+
+    behind_s = 0
+    """The error of the stamps, which the other clocks then do not confirm."""
 
     def __init__(self, engine, level=6, **settings):
         self.now, self.store, self.soon = 1e9, Store(engine), []
@@ -43,15 +48,17 @@ class Leader:
             write=lambda command, done, **_: self.soon.append((done, self.apply(command), None))
         )
         self.trimmer = HistoryTrimmer(
-            self.node, intake, lambda deadline, _: self.now >= deadline, lambda: False
+            self.node, intake, lambda: KnownTime((Span(0.0, self.now),), True), lambda: False
         )
         self.apply(RaiseLevel(level))
 
+    def stamp(self):
+        time_us = stamp_time(self.now - self.behind_s, is_confirmed=not self.behind_s)
+        return STAMP_TIME.pack(time_us)
+
     def apply(self, command):
         index = self.store.applied_index + 1
-        return self.store.apply_batch(
-            [(index, command)], {index: STAMP_TIME.pack(int(self.now * 1e6))}
-        )[0]
+        return self.store.apply_batch([(index, command)], {index: self.stamp()})[0]
 
     def tick(self):
         self.trimmer.trim_if_needed()
@@ -73,7 +80,7 @@ class Leader:
             stamps = {}
             for index, _ in log:
                 self.now += pause_s
-                stamps[index] = STAMP_TIME.pack(int(self.now * 1e6))
+                stamps[index] = self.stamp()
             self.store.apply_batch(log, stamps)
             indexes += stamps
             self.tick()

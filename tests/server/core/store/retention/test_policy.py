@@ -17,7 +17,9 @@ from kvnode.server.core.store.encoding.records import REVISIONS
 from kvnode.server.core.store.encoding.retention import read_samples
 from kvnode.server.core.store.retention import admission, samples
 from kvnode.server.core.store.write_log import WriteLog
+from kvnode.server.replication.replica.state.history import HistoryTrimmer
 from tests.server.core.store.retention.leader import DAY, HOUR, LIMIT, RESERVE, Leader
+from tests.support.planted import fails_with
 from tests.support.store.checks import check
 from tests.support.store.memory import MemoryEngine
 
@@ -119,6 +121,19 @@ def test_retained_changes_are_dropped_after_a_week(leader):
     leader.churn(pause_s=2 * DAY / (3 * LIMIT))
     assert not leader.has(deleted)
     assert leader.values(b"shop/0001") == []
+
+
+@fails_with(HistoryTrimmer._age_test, " and known.can_read(Countdown(time_us, 0))", "")
+def test_stamps_of_a_clock_that_was_behind_evict_nothing(leader):
+    leader.fill(b"shop/", 3)
+    deleted = leader.write(KvDeleteTree(b"shop/"))
+    leader.behind_s = 30 * DAY
+    leader.churn(pause_s=11)
+    assert leader.has(deleted)
+    leader.behind_s = 0
+    leader.churn(pause_s=11)
+    leader.churn(pause_s=8 * DAY / (3 * LIMIT))
+    assert not leader.has(deleted)
 
 
 @pytest.mark.interpreted  # a compiled module has its constants built in
