@@ -6,7 +6,8 @@ directory to which its data will move. Such a copy is redundant once the same cl
 entry that is at least as recent.
 
 The newest redundant copy is kept for ``old_data_keep_s`` so that an operator can inspect it, unless space
-is short. All other copies, including corrupt data (decision 0008), stay until the operator deletes them.
+is short. Its age counts from its modification time, so a clock that was behind shortens that time. All
+other copies, including corrupt data (decision 0008), stay until the operator deletes them.
 
 One directory always remains, even if empty. It shows that the volume belonged to a cluster, so the node
 must not bootstrap another one.
