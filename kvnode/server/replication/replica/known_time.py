@@ -26,6 +26,13 @@ class Span(NamedTuple):
     start: float
     seconds: float
 
+    def includes(self, time: float) -> bool:
+        """Whether a Unix time lies in the stretch."""
+        return 0 <= time - self.start < self.seconds
+
+
+NO_SPAN: Final = Span(0.0, 0.0)
+
 
 class KnownTime(NamedTuple):
     """What one node knew at one moment."""
@@ -34,6 +41,8 @@ class KnownTime(NamedTuple):
     """The stretches of time that have passed, in order and without overlaps. Empty if nothing is known."""
     is_confirmed: bool = False
     """Whether other members' clocks were compared. Otherwise the spans are this node's running time."""
+    doubted: Span = NO_SPAN
+    """The times of the stamps that this node may have confirmed after its clocks had stood still."""
 
     def since(self, time: float) -> float:
         """Return the seconds that have passed since a Unix time, at least."""
@@ -49,7 +58,8 @@ class KnownTime(NamedTuple):
 
     def can_read(self, countdown: Countdown) -> bool:
         """Whether a countdown's time is comparable. One that a single clock has set may be far too early."""
-        return countdown.is_confirmed or not self.is_confirmed
+        is_comparable = countdown.is_confirmed or not self.is_confirmed
+        return is_comparable and not self.doubted.includes(countdown.at_us / 1e6)
 
     def left_ns(self, countdown: Countdown) -> int:
         """Return the nanoseconds that remain of a countdown, at most."""

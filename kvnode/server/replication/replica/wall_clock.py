@@ -5,8 +5,13 @@ tell that its own is wrong, and then uses the median. With two, it can only repo
 In both cases, a deadline permits a deletion only after at least two clocks have passed it. A lone node
 counts its running time instead (``known_time``).
 
-The age of the readings is measured by both local clocks. If they disagree, the wall clock has jumped or the
-monotonic one has lagged, as on a suspended machine. The readings then confirm nothing, and are taken again.
+Readings may be older than they seem:
+
+- If the two local clocks disagree about their age, they confirm nothing and are taken again. Until then,
+  ``time`` assumes that the wall clock has jumped, because a node cannot tell which of the two is right.
+- A hypervisor can freeze both local clocks. The other members then usually elect a leader, so a new leader
+  confirms no stamp by earlier readings. If they cannot elect one, the leader finds the lost time in its next
+  readings, and doubts the stamps that it has made since the previous ones.
 """
 
 from __future__ import annotations
@@ -14,6 +19,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from datetime import UTC, datetime
+from statistics import median_high
 from typing import Final
 
 from kvnode.common.conditions import Severity, declare
@@ -21,7 +27,13 @@ from kvnode.errors import KvnodeError
 from kvnode.server.core.raft.types import NodeId
 from kvnode.server.core.store.encoding.ttls import Countdown, stamp_time
 from kvnode.server.replication.ports import Done, Hello
-from kvnode.server.replication.replica.known_time import ERROR_MAX_S, KnownTime, RunningTime, Span
+from kvnode.server.replication.replica.known_time import (
+    ERROR_MAX_S,
+    NO_SPAN,
+    KnownTime,
+    RunningTime,
+    Span,
+)
 from kvnode.server.replication.replica.methods import Audience, PeerMethod
 from kvnode.server.replication.replica.node import NodeContext
 
@@ -70,6 +82,9 @@ class WallClock:
         self._offset = local() - node.scheduler.time()
         """The local time of day minus the monotonic time, at ``read_at``."""
         self._next_at = -math.inf
+        self._requested_at = -math.inf
+        """The monotonic time of the last ``read_now``."""
+        self._doubted = NO_SPAN
         self._running = RunningTime(node.identity.running_time)
         self._running.observe(local(), node.scheduler.time())
         self._saved_at = -math.inf
@@ -96,7 +111,8 @@ class WallClock:
             return KnownTime()
         # The readings are not extrapolated, because that would rely on this machine's clock again.
         times = sorted([self.local(), *self._readings])
-        return KnownTime((Span(0.0, times[(len(times) - 1) // 2]),), is_confirmed=True)
+        passed = Span(0.0, times[(len(times) - 1) // 2])
+        return KnownTime((passed,), is_confirmed=True, doubted=self._doubted)
 
     def has_passed(self, deadline: float, lifetime_s: float) -> bool:
         """Whether a Unix time has passed even if any one clock is wrong. This may become true late.
@@ -110,7 +126,7 @@ class WallClock:
 
     def confirms(self, time: float) -> bool:
         """Whether a stamp with this Unix time is not too early, even if any one clock is wrong."""
-        return self._has_readings() and time >= self._latest() - ERROR_MAX_S
+        return self._can_confirm() and time >= self._latest() - ERROR_MAX_S
 
     def trusts(self, stamp_us: int) -> bool:
         """Whether a ``stamp_time`` can start a lifetime: it is comparable, and not in the future."""
@@ -119,17 +135,28 @@ class WallClock:
 
     def countdown_start_us(self) -> int:
         """Return the ``stamp_time`` at which a countdown may start now."""
-        if self._has_readings():
+        if self._can_confirm():
             return stamp_time(self._latest(), is_confirmed=True)
         return stamp_time(self.time(), is_confirmed=False)
+
+    @property
+    def has_new_readings(self) -> bool:
+        """Whether the other clocks have been read since the last ``read_now``."""
+        return self.read_at >= self._requested_at
+
+    def _can_confirm(self) -> bool:
+        return self.has_new_readings and self._has_readings()
 
     def _is_alone(self) -> bool:
         return len(self._node.raft.membership.members) == 1
 
     def _has_readings(self) -> bool:
         age_s = self._node.scheduler.time() - self.read_at
-        is_current = age_s <= _READINGS_AGE_MAX_S and abs(self._drift_s()) <= ERROR_MAX_S
+        is_current = age_s <= _READINGS_AGE_MAX_S and not self._has_drifted()
         return bool(self._readings) and is_current and not self._is_alone()
+
+    def _has_drifted(self) -> bool:
+        return abs(self._drift_s()) > ERROR_MAX_S
 
     def _drift_s(self) -> float:
         """Return how much further the local wall clock has advanced since ``read_at`` than the monotonic."""
@@ -138,8 +165,7 @@ class WallClock:
     def _latest(self) -> float:
         """Return the latest time that it can be."""
         age_s = self._node.scheduler.time() - self.read_at + max(0.0, self._drift_s())
-        times = sorted([self.local(), *[reading + age_s for reading in self._readings]])
-        return times[len(times) // 2]
+        return median_high([self.local(), *[reading + age_s for reading in self._readings]])
 
     @property
     def skew_s(self) -> float:
@@ -164,9 +190,9 @@ class WallClock:
         return local - min(max(local, readings[low] + age_s), readings[-1 - low] + age_s)
 
     def read_now(self) -> None:
-        """Read the other clocks without waiting for the next round."""
-        self._next_at = -math.inf
-        self.run(self._node.scheduler.time())
+        """Read the other clocks without waiting for the next round, and confirm no stamp until then."""
+        self._next_at, self._requested_at = -math.inf, self._node.scheduler.time()
+        self.run(self._requested_at)
 
     def run(self, now: float) -> None:
         """Record the running time, and read the other clocks if a round is due. Called every second."""
@@ -174,7 +200,7 @@ class WallClock:
         if self._is_alone() and now >= self._saved_at + SAVE_INTERVAL_S:
             self._saved_at = now
             self._node.identity.save_running_time(self._running.encode())
-        is_due = now >= self._next_at or abs(self._drift_s()) > ERROR_MAX_S
+        is_due = now >= self._next_at or self._has_drifted()
         if not is_due or not (peers := self._peers()):
             return
         self._next_at = now + INTERVAL_S
@@ -189,11 +215,21 @@ class WallClock:
             if is_prompt and value is not None and 0 <= value < _TIME_MAX:
                 readings.append(value)
             if not pending and readings and now >= self.read_at:
+                if self._readings and node.is_leader:
+                    self._check_stamps(now - self.read_at, median_high([now + offset, *readings]))
                 self._readings, self.read_at, self._offset = sorted(readings), now, offset
                 self._log_change()
 
         for peer in peers:
             node.peers.call(peer, TIME, None, ROUND_TRIP_MAX_S, on_response)
+
+    def _check_stamps(self, age_s: float, time: float) -> None:
+        """Doubt the stamps that the readings confirmed, if they are older than ``age_s`` at ``time``."""
+        read_time = median_high([self.read_at + self._offset, *self._readings])
+        if time - read_time > age_s + ERROR_MAX_S:
+            first = read_time - ERROR_MAX_S
+            last = read_time + min(age_s + ROUND_TRIP_MAX_S, _READINGS_AGE_MAX_S) + SKEW_MAX_S
+            self._doubted = Span(first, min(last, time) - first)
 
     def _peers(self) -> list[NodeId]:
         """Return the connected voters, plus other members if there are too few."""

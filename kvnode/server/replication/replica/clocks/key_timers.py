@@ -44,8 +44,9 @@ class _Basis(NamedTuple):
     grace_until: float
     has_level: bool
     has_time: bool
-    is_confirmed: bool
     has_new_readings: bool
+    known: KnownTime
+    """Without its spans, which change all the time."""
 
 
 class KeyTimers:
@@ -66,15 +67,13 @@ class KeyTimers:
         """
         self._unstored: dict[bytes, None] = {}
         """The keys whose timer is to replace their countdown."""
-        self._walked: bytes | None = None
+        self._scan_position: bytes | None = None
         """The last key that the current scan has visited, or None if there is no scan."""
         self._is_scan_due = False
         """A scan is never restarted, because frequent changes would then keep it from the last keys."""
         self._basis: _Basis | None = None
         self._restored = -math.inf
         """The leader's time of the last restore."""
-        self._old_readings = -math.inf
-        """Identifies the readings of the other clocks from before the term or the outage."""
 
     @property
     def count(self) -> int:
@@ -84,14 +83,14 @@ class KeyTimers:
     def begin(self) -> None:
         """Start a timer for every key."""
         self.stop()
-        self._read_clocks()
+        self._wall_clock.read_now()
 
     def stop(self) -> None:
         """Clear all deadlines."""
         self._deadlines.clear()
         self._since.clear()
         self._unstored.clear()
-        self._walked = self._basis = None
+        self._scan_position = self._basis = None
 
     def changed(self, key: bytes, ttl: KeyTtl | None) -> None:
         """Handle a TTL that started or was removed. An empty ``key`` means that any key may have changed."""
@@ -118,32 +117,29 @@ class KeyTimers:
 
     def run(self) -> None:
         """Propose the expiries that are due, and the countdowns that are missing."""
+        grace_until = max(self._clock.outage_ended, self._restored) + GRACE_S
+        if self._basis is not None and grace_until != self._basis.grace_until:
+            self._wall_clock.read_now()
         known = self._wall_clock.known()
         basis = _Basis(
-            max(self._clock.outage_ended, self._restored) + GRACE_S,
+            grace_until,
             self._store.level() >= Feature.KEY_DEADLINES.level,
             bool(known.spans),
-            known.is_confirmed,
-            self._wall_clock.read_at != self._old_readings,
+            self._wall_clock.has_new_readings,
+            known._replace(spans=()),
         )
         if basis != self._basis:
-            if self._basis is not None and basis.grace_until != self._basis.grace_until:
-                self._read_clocks()
             self._basis, self._is_scan_due = basis, True
             self._unstored.clear()
-        if self._walked is None and self._is_scan_due:
-            self._walked, self._is_scan_due = b"", False
-        if self._walked is not None:
-            self._walk(self._walked, known, basis.grace_until - self._clock.now)
+        if self._scan_position is None and self._is_scan_due:
+            self._scan_position, self._is_scan_due = b"", False
+        if self._scan_position is not None:
+            self._walk(self._scan_position, known, basis.grace_until - self._clock.now)
         due = self._deadlines.take_due(self._clock.now, EXPIRY_BATCH_MAX)
         for at in range(0, len(due), KEYS_PER_ENTRY):
             self._expire(tuple([(key, self._since[key]) for key in due[at : at + KEYS_PER_ENTRY]]))
         for _ in range(EXPIRY_BATCH_MAX // KEYS_PER_ENTRY if self._unstored else 0):
             self._store_timers()
-
-    def _read_clocks(self) -> None:
-        self._old_readings = self._wall_clock.read_at
-        self._wall_clock.read_now()
 
     def _expire(self, keys: tuple[Timed, ...]) -> None:
         def done(succeeded: bool) -> None:
@@ -170,16 +166,16 @@ class KeyTimers:
             if now + left_s < self._deadlines.get(key):
                 self._set(key, ttl.since, left_s)
             self._review_countdown(key, ttl, latest_us + SKEW_MAX_S * 1e6)
-        self._walked = page[-1][0] if len(page) == SCAN_BATCH_MAX else None
+        self._scan_position = page[-1][0] if len(page) == SCAN_BATCH_MAX else None
 
     def _review_countdown(self, key: bytes, ttl: KeyTtl, latest_us: float) -> None:
-        """Replace a countdown that is missing, lacks a confirmation, or starts in the future."""
+        """Replace a countdown that is missing, is not comparable, or starts in the future."""
         basis, countdown = self._basis, ttl.countdown
         if basis is None or not (basis.has_level and basis.has_time):
             return
         if (
             countdown is None
-            or (basis.is_confirmed and not countdown.is_confirmed)
+            or (basis.has_new_readings and not basis.known.can_read(countdown))
             or countdown.at_us > latest_us
         ):
             self._unstored[key] = None

@@ -103,15 +103,54 @@ def test_unconfirmed_time_of_a_crashed_leader_is_not_believed():
 
 
 @fails_with(WallClock._drift_s, "self.local() - self._node.scheduler.time() - self._offset", "0.0")
-@pytest.mark.parametrize("suspended_s", [8, 7200])
-def test_key_written_after_a_suspension_gets_its_whole_ttl(suspended_s):
-    """The monotonic clocks stood still, so the last readings look recent."""
+@pytest.mark.parametrize("lag_s", [8, 7200])
+def test_key_written_after_the_monotonic_clocks_lagged_gets_its_whole_ttl(lag_s):
+    """The last readings look recent."""
     cluster = started()
     cluster.run(2)
     for machine in cluster.machines:
-        machine.clock_error_s = suspended_s
+        machine.clock_error_s = lag_s
     deadline = put(cluster, 20)
     cluster.run(4)
+    cluster.transfer_leadership_to(1)
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
+def freeze(cluster, machine, seconds):
+    """Pause a machine together with both of its clocks."""
+    machine.clock.pause()
+    machine.clock.run_at(0.0)
+    cluster.run(seconds)
+    machine.clock.run_at(1.0)
+    machine.clock_error_s -= seconds
+    machine.clock.resume()
+
+
+@fails_with(WallClock._can_confirm, "self.has_new_readings and ", "")
+def test_new_leader_does_not_confirm_by_readings_from_before_it_was_frozen():
+    cluster = started()
+    cluster.run(2)
+    frozen = cluster.machines[1]
+    freeze(cluster, frozen, 12)
+    cluster.run(1)
+    frozen.replica.wall_clock._peers = list  # the new readings take a while
+    cluster.transfer_leadership_to(1)
+    deadline = put(cluster, 20)
+    frozen.kill()
+    assert deadline <= expiry(cluster) <= deadline + 2 * LATE_S
+
+
+@fails_with(WallClock._check_stamps, "> age_s + ERROR_MAX_S", "> math.inf")
+@pytest.mark.parametrize("is_corrected", [False, True])
+def test_frozen_leader_that_nobody_could_replace_corrects_its_countdowns(is_corrected):
+    cluster = started(2)
+    cluster.run(2)
+    freeze(cluster, cluster.machines[0], 40)
+    deadline = put(cluster, 100)
+    if is_corrected:
+        cluster.machines[0].clock_error_s = 0
+    cluster.run(12)
+    cluster.machines[0].clock_error_s = 0
     cluster.transfer_leadership_to(1)
     assert deadline <= expiry(cluster) <= deadline + LATE_S
 
@@ -127,7 +166,7 @@ def test_jump_of_the_leaders_clock_does_not_move_the_deadline(jump_s):
     assert deadline <= expiry(cluster) <= deadline + LATE_S
 
 
-@fails_with(KeyTimers.run, "self._walked is None and self._is_scan_due", "self._is_scan_due")
+@fails_with(KeyTimers.run, "self._scan_position is None and self._is_scan_due", "self._is_scan_due")
 def test_repeated_steps_of_the_clock_do_not_starve_the_scan(monkeypatch):
     monkeypatch.setattr(key_timers, "SCAN_BATCH_MAX", 1)
     cluster = started()
