@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import msgpack
 
-from kvnode.server.core.store.encoding.ttls import Countdown
+from kvnode.server.core.store.encoding.ttls import Countdown, is_confirmed_stamp
 
 ERROR_MAX_S: Final = 1.0
 """A stamp may be this much too early, and a clock may step this far without ending a span."""
@@ -56,15 +56,15 @@ class KnownTime(NamedTuple):
             age_s -= seconds
         return -math.inf
 
-    def can_read(self, countdown: Countdown) -> bool:
-        """Whether a countdown's time is comparable. One that a single clock has set may be far too early."""
-        is_comparable = countdown.is_confirmed or not self.is_confirmed
-        return is_comparable and not self.doubted.includes(countdown.at_us / 1e6)
+    def can_read(self, stamp_us: int) -> bool:
+        """Whether a ``stamp_time`` is comparable. An unconfirmed or doubted one may be far too early."""
+        is_comparable = is_confirmed_stamp(stamp_us) or not self.is_confirmed
+        return is_comparable and not self.doubted.includes(stamp_us / 1e6)
 
     def left_ns(self, countdown: Countdown) -> int:
         """Return the nanoseconds that remain of a countdown, at most."""
         passed_s = (
-            self.since(countdown.at_us / 1e6 + ERROR_MAX_S) if self.can_read(countdown) else 0
+            self.since(countdown.at_us / 1e6 + ERROR_MAX_S) if self.can_read(countdown.at_us) else 0
         )
         return max(0, countdown.left_ns - int(passed_s * 1e9))
 

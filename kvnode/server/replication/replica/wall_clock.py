@@ -11,7 +11,8 @@ Readings may be older than they seem:
   ``time`` assumes that the wall clock has jumped, because a node cannot tell which of the two is right.
 - A hypervisor can freeze both local clocks. The other members then usually elect a leader, so a new leader
   confirms no stamp by earlier readings. If they cannot elect one, the leader finds the lost time in its next
-  readings, and doubts the stamps that it has made since the previous ones.
+  readings, and doubts the stamps that it has made since the previous ones. Until those next readings, a
+  thawed node cannot know better: a backup, a restore or a change of leader may keep such a stamp.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from typing import Final
 from kvnode.common.conditions import Severity, declare
 from kvnode.errors import KvnodeError
 from kvnode.server.core.raft.types import NodeId
-from kvnode.server.core.store.encoding.ttls import Countdown, stamp_time
+from kvnode.server.core.store.encoding.ttls import stamp_time
 from kvnode.server.replication.ports import Done, Hello
 from kvnode.server.replication.replica.known_time import (
     ERROR_MAX_S,
@@ -84,6 +85,7 @@ class WallClock:
         self._next_at = -math.inf
         self._requested_at = -math.inf
         """The monotonic time of the last ``read_now``."""
+        self._read_in_term = 0
         self._doubted = NO_SPAN
         self._running = RunningTime(node.identity.running_time)
         self._running.observe(local(), node.scheduler.time())
@@ -131,7 +133,7 @@ class WallClock:
     def trusts(self, stamp_us: int) -> bool:
         """Whether a ``stamp_time`` can start a lifetime: it is comparable, and not in the future."""
         is_plausible = 0 < stamp_us / 1e6 <= self.time() + 2 * SKEW_MAX_S
-        return is_plausible and self.known().can_read(Countdown(stamp_us, 0))
+        return is_plausible and self.known().can_read(stamp_us)
 
     def countdown_start_us(self) -> int:
         """Return the ``stamp_time`` at which a countdown may start now."""
@@ -215,18 +217,25 @@ class WallClock:
             if is_prompt and value is not None and 0 <= value < _TIME_MAX:
                 readings.append(value)
             if not pending and readings and now >= self.read_at:
-                if self._readings and node.is_leader:
+                if node.is_leader and self._read_in_term == node.raft.term:
                     self._check_stamps(now - self.read_at, median_high([now + offset, *readings]))
                 self._readings, self.read_at, self._offset = sorted(readings), now, offset
+                self._read_in_term = node.raft.term
                 self._log_change()
 
         for peer in peers:
             node.peers.call(peer, TIME, None, ROUND_TRIP_MAX_S, on_response)
 
     def _check_stamps(self, age_s: float, time: float) -> None:
-        """Doubt the stamps that the readings confirmed, if they are older than ``age_s`` at ``time``."""
+        """Doubt the stamps that the last readings have confirmed, if those are older than they seem.
+
+        Args:
+            age_s: Their age by the monotonic clock.
+            time: The Unix time by the new readings.
+        """
         read_time = median_high([self.read_at + self._offset, *self._readings])
         if time - read_time > age_s + ERROR_MAX_S:
+            # A confirmed stamp is at most ERROR_MAX_S before the readings' time, or SKEW_MAX_S after it.
             first = read_time - ERROR_MAX_S
             last = read_time + min(age_s + ROUND_TRIP_MAX_S, _READINGS_AGE_MAX_S) + SKEW_MAX_S
             self._doubted = Span(first, min(last, time) - first)

@@ -6,7 +6,10 @@ import time
 
 import pytest
 
+from kvnode.server.api.backup.archive.deadlines import ttl_fields
 from kvnode.server.core.features import Feature
+from kvnode.server.core.store.encoding.ttls import Countdown, KeyTtl, stamp_time
+from kvnode.server.replication.replica.known_time import KnownTime, Span
 from kvnode.server.replication.replica.wall_clock import INTERVAL_S
 from tests.support.replicas import ME, OTHER
 
@@ -55,6 +58,13 @@ async def test_age_of_an_archive_counts_only_between_clusters(new_site, source, 
     await other.restore(archive)
     lag_s = INTERVAL_S if (source, target) == (3, 1) else 0
     assert 0 <= left_s(other) - (TTL_S - counted_s) + 0.2 <= 2.5 + lag_s
+
+
+@pytest.mark.parametrize(("doubted", "has_deadline"), [(Span(99, 2), False), (Span(90, 9), True)])
+def test_doubted_countdown_is_archived_without_a_deadline(doubted, has_deadline):
+    ttl = KeyTtl(1, 10**12, Countdown(stamp_time(100, is_confirmed=True), 10**12))
+    fields = ttl_fields(ttl, KnownTime((Span(0, 200),), is_confirmed=True, doubted=doubted))
+    assert (b"ExpiresAt" in fields) == has_deadline
 
 
 async def test_lone_node_counts_the_age_of_its_own_archive(site):

@@ -31,7 +31,7 @@ def ttl_fields(ttl: KeyTtl, known: KnownTime) -> Fields:
     fields: Fields = {b"TTL": ttl.ttl_ns}
     if (countdown := ttl.countdown) is not None:
         fields[b"TTLLeft"] = known.left_ns(countdown)
-        if countdown.is_confirmed:
+        if countdown.is_confirmed and known.can_read(countdown.at_us):
             fields[b"ExpiresAt"] = countdown.at_us + countdown.left_ns // 1000
     return fields
 

@@ -19,6 +19,11 @@ def stamp_time(time: float, *, is_confirmed: bool) -> int:
     return max(0, int(time * 1e6)) & ~1 | is_confirmed
 
 
+def is_confirmed_stamp(stamp_us: int) -> bool:
+    """Whether a ``stamp_time`` is confirmed."""
+    return bool(stamp_us & 1)
+
+
 class Countdown(NamedTuple):
     """A key's deadline: at the ``stamp_time`` in ``at_us``, at most ``left_ns`` remained.
 
@@ -31,7 +36,7 @@ class Countdown(NamedTuple):
     @property
     def is_confirmed(self) -> bool:
         """Whether other clocks may be compared with ``at_us``."""
-        return bool(self.at_us & 1)
+        return is_confirmed_stamp(self.at_us)
 
 
 class KeyTtl(NamedTuple):

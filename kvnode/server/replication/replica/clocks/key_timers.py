@@ -175,7 +175,7 @@ class KeyTimers:
             return
         if (
             countdown is None
-            or (basis.has_new_readings and not basis.known.can_read(countdown))
+            or (basis.has_new_readings and not basis.known.can_read(countdown.at_us))
             or countdown.at_us > latest_us
         ):
             self._unstored[key] = None

@@ -17,7 +17,6 @@ from kvnode.errors import KvnodeError
 from kvnode.server.core.raft.types import Role
 from kvnode.server.core.store.commands.history import TrimHistory
 from kvnode.server.core.store.encoding.retention import read_retention
-from kvnode.server.core.store.encoding.ttls import Countdown
 from kvnode.server.core.store.engine import Engine
 from kvnode.server.core.store.results import Result
 from kvnode.server.core.store.retention.policy import RetentionPolicy
@@ -170,7 +169,10 @@ class HistoryTrimmer:
         return TrimHistory(trim_bound(oldest), recording, settings.history_bytes_max, plan)
 
     def _age_test(self) -> Callable[[int], bool]:
-        """Return a test for whether a stamp is old, even if any one clock is or was wrong (RC-83)."""
+        """Return a test for whether a stamp is old, even if any one clock is or was wrong (RC-83).
+
+        A change with an unconfirmed stamp stays until a later change is old, or its share is needed.
+        """
         known = self._known_time()
         old_until_us = known.before(self._node.settings.history_keep_s) * 1e6
-        return lambda time_us: time_us <= old_until_us and known.can_read(Countdown(time_us, 0))
+        return lambda time_us: time_us <= old_until_us and known.can_read(time_us)

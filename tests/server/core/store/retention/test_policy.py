@@ -123,7 +123,7 @@ def test_retained_changes_are_dropped_after_a_week(leader):
     assert leader.values(b"shop/0001") == []
 
 
-@fails_with(HistoryTrimmer._age_test, " and known.can_read(Countdown(time_us, 0))", "")
+@fails_with(HistoryTrimmer._age_test, " and known.can_read(time_us)", "")
 def test_stamps_of_a_clock_that_was_behind_evict_nothing(leader):
     leader.fill(b"shop/", 3)
     deleted = leader.write(KvDeleteTree(b"shop/"))

@@ -93,7 +93,7 @@ def test_slow_clock_of_two_does_not_shorten_the_ttl_when_the_third_returns():
     assert deadline <= expiry(cluster) <= deadline + LATE_S
 
 
-@fails_with(KnownTime.can_read, "countdown.is_confirmed or not self.is_confirmed", "True")
+@fails_with(KnownTime.can_read, "is_confirmed_stamp(stamp_us) or not self.is_confirmed", "True")
 def test_unconfirmed_time_of_a_crashed_leader_is_not_believed():
     cluster = started(errors=[-7200])
     cluster.machines[0].replica.wall_clock._readings = []
@@ -152,6 +152,42 @@ def test_frozen_leader_that_nobody_could_replace_corrects_its_countdowns(is_corr
     cluster.run(12)
     cluster.machines[0].clock_error_s = 0
     cluster.transfer_leadership_to(1)
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
+@pytest.mark.parametrize("frozen_s", [2, 40])
+def test_only_the_stamps_between_two_readings_are_doubted(frozen_s):
+    cluster = started(2)
+    cluster.run(2)
+    clock = cluster.machines[0].replica.wall_clock
+    read_at, stamps = clock.read_at, []
+    freeze(cluster, cluster.machines[0], frozen_s)
+    while clock.read_at == read_at:
+        stamps.append(clock.countdown_start_us())
+        cluster.run(0.25)
+    assert stamps
+    assert not any(map(clock.known().can_read, stamps))
+    assert clock.known().can_read(clock.countdown_start_us())
+
+
+@pytest.mark.parametrize("followed_s", [1, 12])
+def test_frozen_follower_does_not_doubt_the_stamps_of_its_leader(followed_s):
+    cluster = started()
+    cluster.run(2)
+    deadline = put(cluster, 100)
+    freeze(cluster, cluster.machines[1], 60)
+    cluster.run(followed_s)
+    cluster.transfer_leadership_to(1)
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
+@fails_with(WallClock.run, "self._read_in_term == node.raft.term", "self._readings")
+def test_loss_of_the_leaders_reading_does_not_look_like_lost_time():
+    cluster = started(errors=[0, 0, 2])
+    cluster.run(2)
+    deadline = put(cluster, 30)
+    cluster.run(6)
+    cluster.machines[0].kill()
     assert deadline <= expiry(cluster) <= deadline + LATE_S
 
 
