@@ -72,6 +72,10 @@ RUN echo 'kvnode:x:10001:' >> /etc/group \
     # The entry point lists /consul/config, so every user must be able to.
     && install -d -o 10001 -g 0 -m 0775 /consul /consul/config
 
+# Python's images have no bytecode of the standard library, so every node, probe and command would compile it again.
+RUN python3 -m compileall -q -x '/(ensurepip|idlelib|pydoc_data|site-packages|test|tkinter|turtledemo)/' \
+        "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
+
 COPY --from=build /opt/kvnode /opt/kvnode
 # kvnode behaves according to the name by which it is invoked. Hooks, probes and scripts that were written for Consul's
 # image use these paths.

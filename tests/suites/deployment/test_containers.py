@@ -115,6 +115,15 @@ def test_image_is_small_and_does_not_run_as_root() -> None:
         assert found.returncode != 0, f"{word} is in the image"
 
 
+def test_node_and_command_line_start_without_compiling_a_module() -> None:
+    script = "import kvnode.server.agent.agent, kvnode.cli.commands.kv, kvnode.cli.container_probe"
+    options = ("--rm", "--network", "none", "--entrypoint", "python")
+    log = podman("run", *options, IMAGE, "-v", "-c", script).stderr
+    loaded = [line for line in log.splitlines() if line.startswith("# code object from ")]
+    assert loaded
+    assert [line for line in loaded if line.endswith(".py")] == []
+
+
 def test_libraries_work_without_the_files_that_the_image_omits() -> None:
     script = (
         "import authlib.oauth2.auth, authlib.oauth2.rfc7636, authlib.oidc.core, rich.syntax, rich;"
