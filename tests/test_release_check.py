@@ -234,6 +234,15 @@ def test_simulator_runs_each_seed_once_in_short_steps(name: str, total: int) -> 
     assert seeds == list(range(7, 7 + total))
 
 
+def test_kubernetes_files_run_once_in_several_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(ROOT)
+    (part,) = (each for each in scheduled_parts() if each.name == "all-kubernetes")
+    groups = [command[-1].partition("=")[2].split() for command in part.steps(1).values()]
+    assert len(groups) > 1
+    files = [ROOT / file for group in groups for file in group]
+    assert files == sorted((ROOT / "tests/suites/deployment/live").rglob("test_*.py"))
+
+
 EXAMPLE_TESTS: Final = """
 from pytest import mark, param
 @mark.integration

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import batched
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from tests import soak_files
@@ -18,6 +20,7 @@ _TOOLS: Final = ("make", "system-packages", "tools")
 _DURATIONS: Final = "--durations=0 --durations-min=5"
 _SEEDS_PER_STEP: Final = 125
 """An interruption loses the current step, which takes a few minutes."""
+_KUBERNETES_FILES_PER_STEP: Final = 2
 _SOAK_FOLDERS: Final = {"chaos": "tests/suites/chaos/", "suites": "tests/suites/", "packages": ""}
 """A file belongs to the first part whose folder contains it."""
 
@@ -47,7 +50,7 @@ def scheduled_parts() -> list[Part]:
     """Return the parts that run all remaining tests."""
     return [
         *(Part(f"soak-{name}", partial(_soak, name), _TOOLS) for name in _SOAK_FOLDERS),
-        Part("all-kubernetes", partial(_targets, ["test-kubernetes"])),
+        Part("all-kubernetes", _all_kubernetes),
         Part("ecosystem", partial(_targets, ["test-ecosystem"])),
         Part("compiled-wheels", partial(_installations, ["compiled-wheel"]), ["make", "install"]),
         Part("long-simulator", partial(_simulator, 3000), ["make", "install-dev"]),
@@ -73,6 +76,19 @@ def _kubernetes(_seed: int) -> Steps:
     """Return one step, because all tests of one pytest run share a cluster."""
     arguments = f"PYTEST_ARGS=-n 2 -m gate {_DURATIONS}"
     return {"cluster": ["make", "test-kubernetes", "KVNODE_TEST_KUBERNETES=compiled", arguments]}
+
+
+def _all_kubernetes(_seed: int) -> Steps:
+    """Each step starts its own cluster, so it runs several files."""
+    files = sorted(Path("tests/suites/deployment/live").glob("test_*.py"))
+    command = ["make", "test-kubernetes", f"PYTEST_ARGS={_DURATIONS}"]
+    return {
+        "+".join(file.stem for file in group): [
+            *command,
+            f"KUBERNETES_TESTS={' '.join(map(str, group))}",
+        ]
+        for group in batched(files, _KUBERNETES_FILES_PER_STEP, strict=False)
+    }
 
 
 def _installations(sources: Sequence[str], _seed: int) -> Steps:
