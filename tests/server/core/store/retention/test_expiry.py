@@ -9,6 +9,7 @@ from kvnode.server.core.feature_levels import LEVEL, LEVEL_FLOOR
 from kvnode.server.core.store.commands.cluster import RaiseLevel
 from kvnode.server.core.store.commands.history import Position
 from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.server.core.store.encoding.ttls import stamp_time
 from kvnode.server.core.store.past import Past
 from kvnode.server.core.store.retention.expiry import ExpiryPolicy
 from kvnode.server.core.store.snapshot import load
@@ -40,7 +41,7 @@ class ExpiringLeader(Leader):
         return 0 < stamp_us <= self.countdown_start_us() and stamp_us not in self.unconfirmed
 
     def countdown_start_us(self):
-        return int((self.now + self.extrapolation_error_s) * 1e6)
+        return stamp_time(self.now + self.extrapolation_error_s, is_confirmed=True)
 
     def local(self):
         return self.now
