@@ -323,6 +323,7 @@ class Config:
         "",
         "Exit with this message instead of starting. A Job of the Kubernetes manifests sets it to "
         "stop a rollout that would lock clients out.",
+        form="whole",
     )
     serf_port: int = _cluster(
         0,

@@ -151,6 +151,13 @@ def test_acl_component_fits_each_overlay(place: str, component: str, tmp_path: P
     assert ('"name": "kvnode-acl"' in text) is (component != "acl-disabled")
 
 
+def test_node_accepts_the_message_that_the_secrets_job_leaves_for_it() -> None:
+    job = by_name(objects_in("base"))["Job/kvnode-secrets"]
+    arguments = job["spec"]["template"]["spec"]["containers"][0]["args"]
+    message = dict(word.partition("=")[::2] for word in arguments)["--lockout-error"]
+    assert load(["--dev"], {"KVNODE_STARTUP_ERROR": message}).config.startup_error == message
+
+
 @pytest.mark.parametrize("kubectl", KUBECTLS)
 @pytest.mark.parametrize("folder", FOLDERS)
 def test_kustomize_versions_produce_the_same_objects(folder: str, kubectl: str) -> None:
