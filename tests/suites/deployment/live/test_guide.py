@@ -145,7 +145,8 @@ def test_existing_claim_rollback_and_unusable_volume(kv: Namespace) -> None:
     kv.sh(guide("Network file systems")[0])
     kv.await_members(3)
     writer = Writer(kv)
-    kv.sh(f"{UPGRADE.removesuffix(' --wait')} --set image.tag=missing")
+    # The hooks would try the image first, and keep it from the pods.
+    kv.sh(f"{UPGRADE.removesuffix(' --wait')} --no-hooks --set image.tag=missing")
     until(lambda: "Image" in kv.sh(f"kubectl get pod {SET}-2", check=False), "the failed rollout")
     kv.sh("helm rollback kv -n kv")
     kv.await_members(3)
