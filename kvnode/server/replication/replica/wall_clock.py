@@ -20,7 +20,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from datetime import UTC, datetime
-from statistics import median_high
+from statistics import median_high, median_low
 from typing import Final
 
 from kvnode.common.conditions import Severity, declare
@@ -68,6 +68,7 @@ class WallClock:
     Attributes:
         local: Returns the Unix time of this machine's clock.
         read_at: The monotonic time at which the last round of readings began.
+        is_agreed: Whether most clocks showed the same time then. Otherwise ``known`` may lag far behind.
     """
 
     def __init__(
@@ -80,6 +81,7 @@ class WallClock:
         self._readings: list[float] = []
         """The times that other members reported in the last round, in ascending order."""
         self.read_at = -math.inf
+        self.is_agreed = False
         self._offset = local() - node.scheduler.time()
         """The local time of day minus the monotonic time, at ``read_at``."""
         self._next_at = -math.inf
@@ -217,8 +219,10 @@ class WallClock:
             if is_prompt and value is not None and 0 <= value < _TIME_MAX:
                 readings.append(value)
             if not pending and readings and now >= self.read_at:
+                times = [now + offset, *readings]
                 if node.is_leader and self._read_in_term == node.raft.term:
-                    self._check_stamps(now - self.read_at, median_high([now + offset, *readings]))
+                    self._check_stamps(now - self.read_at, median_high(times))
+                self.is_agreed = median_high(times) - median_low(times) <= SKEW_MAX_S
                 self._readings, self.read_at, self._offset = sorted(readings), now, offset
                 self._read_in_term = node.raft.term
                 self._log_change()

@@ -45,6 +45,7 @@ class _Basis(NamedTuple):
     has_level: bool
     has_time: bool
     has_new_readings: bool
+    is_agreed: bool
     known: KnownTime
     """Without its spans, which change all the time."""
 
@@ -72,8 +73,6 @@ class KeyTimers:
         self._is_scan_due = False
         """A scan is never restarted, because frequent changes would then keep it from the last keys."""
         self._basis: _Basis | None = None
-        self._restored = -math.inf
-        """The leader's time of the last restore."""
 
     @property
     def count(self) -> int:
@@ -98,7 +97,7 @@ class KeyTimers:
         if clock.term is None:
             return
         if not key:
-            self._restored = clock.advance()
+            clock.outage_ended = clock.advance()
             self.begin()
         elif ttl is None:
             self._deadlines.drop(key)
@@ -117,7 +116,7 @@ class KeyTimers:
 
     def run(self) -> None:
         """Propose the expiries that are due, and the countdowns that are missing."""
-        grace_until = max(self._clock.outage_ended, self._restored) + GRACE_S
+        grace_until = self._clock.outage_ended + GRACE_S
         if self._basis is not None and grace_until != self._basis.grace_until:
             self._wall_clock.read_now()
         known = self._wall_clock.known()
@@ -126,6 +125,7 @@ class KeyTimers:
             self._store.level() >= Feature.KEY_DEADLINES.level,
             bool(known.spans),
             self._wall_clock.has_new_readings,
+            self._wall_clock.is_agreed,
             known._replace(spans=()),
         )
         if basis != self._basis:

@@ -53,7 +53,8 @@ class LeaderClock:
         term: The term in which this node is the leader, or None if it is not the leader.
         inherited_index: The end of the log when that term began. The store may not have applied it yet.
         now: The seconds counted up to the last ``advance``.
-        outage_ended: The value of ``now`` when this node last ended an outage.
+        outage_ended: The value of ``now`` at the end of the last outage or restore. Between terms, ``now``
+            stands still, so this moves back instead.
     """
 
     def __init__(self, node: NodeContext) -> None:
@@ -87,7 +88,9 @@ class LeaderClock:
         if term == self.term:
             return
         self.term, self.inherited_index = term, node.raft.log.last_index
-        self._advanced_at = self._moved_at = node.scheduler.time()
+        time = node.scheduler.time()
+        self.outage_ended -= time - self._advanced_at
+        self._advanced_at = self._moved_at = time
         self._is_stopped = False
         for timers in self._timers:
             if term is None:

@@ -10,6 +10,7 @@ from kvnode.server.core.store.commands.kv_copy import KvCopy
 from kvnode.server.core.store.commands.sessions import KvPut
 from kvnode.server.replication.replica.clocks import key_timers
 from kvnode.server.replication.replica.clocks.key_timers import GRACE_S, KeyTimers
+from kvnode.server.replication.replica.clocks.leader_clock import LeaderClock
 from kvnode.server.replication.replica.known_time import KnownTime
 from kvnode.server.replication.replica.wall_clock import WallClock
 from tests.support.cluster import SimulatedCluster
@@ -218,6 +219,24 @@ def test_repeated_steps_of_the_clock_do_not_starve_the_scan(monkeypatch):
     assert leader.replica.store.get(b"last") is None
 
 
+@fails_with(KeyTimers.run, "self._wall_clock.is_agreed", "True")
+@pytest.mark.parametrize("remedy", ["the third node returns", "the clock is corrected"])
+def test_time_before_an_election_counts_as_soon_as_two_clocks_agree(remedy):
+    cluster = started(errors=[0, 0, -7200])
+    cluster.run(2)
+    deadline = put(cluster, 100)
+    cluster.run(30)
+    cluster.machines[0].kill()
+    cluster.run(15)
+    cluster.transfer_leadership_to(1)
+    cluster.run(2)
+    if remedy == "the third node returns":
+        cluster.machines[0].start()
+    else:
+        cluster.machines[2].clock_error_s = 0
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
 def test_countdown_from_the_future_is_replaced():
     cluster = started(errors=[7200])
     cluster.machines[2].kill()
@@ -271,6 +290,36 @@ def test_earlier_pause_of_the_next_leader_gives_no_grace():
     cluster.run(38)
     cluster.transfer_leadership_to(1)
     assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
+@fails_with(LeaderClock.follow, "time - self._advanced_at", "0")
+def test_grace_of_an_earlier_term_does_not_continue():
+    cluster = started()
+    stop_all(cluster, 10)
+    first = cluster.machines.index(cluster.leader())
+    cluster.transfer_leadership_to((first + 1) % 3)
+    deadline = put(cluster, 60)
+    cluster.run(55)
+    cluster.transfer_leadership_to(first)
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
+def test_grace_continues_in_a_term_that_follows_soon():
+    cluster = started()
+    cluster.run(2)
+    put(cluster, 40)
+    for machine in cluster.machines:
+        machine.clock.pause()
+    cluster.run(50)
+    for machine in cluster.machines:
+        machine.clock.resume()
+    returned = cluster.world.now
+    cluster.run(3)
+    first = cluster.machines.index(cluster.leader())
+    cluster.transfer_leadership_to((first + 1) % 3)
+    cluster.run(5)
+    cluster.transfer_leadership_to(first)
+    assert expiry(cluster) == pytest.approx(returned + GRACE_S, abs=0.5)
 
 
 def test_full_volume_is_an_outage():

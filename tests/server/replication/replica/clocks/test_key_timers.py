@@ -30,7 +30,11 @@ from tests.support.store.memory import MemoryEngine
 SECOND = 10**9
 TICK_S = 0.05
 NO_CLOCKS = SimpleNamespace(
-    has_new_readings=True, read_now=lambda: None, known=KnownTime, countdown_start_us=lambda: 0
+    has_new_readings=True,
+    is_agreed=True,
+    read_now=lambda: None,
+    known=KnownTime,
+    countdown_start_us=lambda: 0,
 )
 """A wall clock that knows nothing. ``test_key_deadlines.py`` uses real ones."""
 
