@@ -20,7 +20,7 @@ from kvnode.server.core.store.encoding.validation import INT64_MAX
 from kvnode.server.core.store.store import Store
 from kvnode.server.replication.replica.clocks.deadlines import Deadlines
 from kvnode.server.replication.replica.clocks.leader_clock import LeaderClock, Propose
-from kvnode.server.replication.replica.known_time import KnownTime
+from kvnode.server.replication.replica.known_time import ERROR_MAX_S, KnownTime
 from kvnode.server.replication.replica.wall_clock import SKEW_MAX_S, WallClock
 
 GRACE_S: Final = 30.0
@@ -108,7 +108,7 @@ class KeyTimers:
             if ttl.since - self._store.meta.index_offset <= clock.inherited_index:
                 self._basis = None  # the write may be old
             else:
-                self._review_countdown(key, ttl, math.inf)
+                self._review_countdown(key, ttl, math.inf, is_extended=False)
 
     def _set(self, key: bytes, since: int, left_s: float) -> None:
         self._deadlines.set(key, self._clock.now + left_s)
@@ -162,19 +162,28 @@ class KeyTimers:
             if self._since.get(key, ttl.since) != ttl.since or self._deadlines.is_taken(key):
                 continue
             left_ns = ttl.ttl_ns if ttl.countdown is None else known.left_ns(ttl.countdown)
-            left_s = min(max(left_ns / 1e9, grace_s), ttl.ttl_ns / 1e9)
+            ttl_s = ttl.ttl_ns / 1e9
+            # A short TTL counts from the end of the outage, however much later this scan is.
+            left_s = min(max(left_ns / 1e9, grace_s - max(0.0, GRACE_S - ttl_s)), ttl_s)
             if now + left_s < self._deadlines.get(key):
                 self._set(key, ttl.since, left_s)
-            self._review_countdown(key, ttl, latest_us + SKEW_MAX_S * 1e6)
+            is_extended = self._deadlines.get(key) > now + left_ns / 1e9 + ERROR_MAX_S
+            self._review_countdown(key, ttl, latest_us + SKEW_MAX_S * 1e6, is_extended=is_extended)
         self._scan_position = page[-1][0] if len(page) == SCAN_BATCH_MAX else None
 
-    def _review_countdown(self, key: bytes, ttl: KeyTtl, latest_us: float) -> None:
-        """Replace a countdown that is missing, is not comparable, or starts in the future."""
+    def _review_countdown(
+        self, key: bytes, ttl: KeyTtl, latest_us: float, *, is_extended: bool
+    ) -> None:
+        """Replace a countdown that is missing, is not comparable, starts in the future, or lacks the grace.
+
+        The next leader may not know of an outage, because it cannot tell one from its own restart.
+        """
         basis, countdown = self._basis, ttl.countdown
         if basis is None or not (basis.has_level and basis.has_time):
             return
         if (
             countdown is None
+            or is_extended
             or (basis.has_new_readings and not basis.known.can_read(countdown.at_us))
             or countdown.at_us > latest_us
         ):

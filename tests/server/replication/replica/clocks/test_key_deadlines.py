@@ -319,7 +319,31 @@ def test_grace_continues_in_a_term_that_follows_soon():
     cluster.transfer_leadership_to((first + 1) % 3)
     cluster.run(5)
     cluster.transfer_leadership_to(first)
-    assert expiry(cluster) == pytest.approx(returned + GRACE_S, abs=0.5)
+    assert returned + GRACE_S - 0.5 <= expiry(cluster) <= returned + GRACE_S + LATE_S
+
+
+@fails_with(KeyTimers._review_countdown, "or is_extended", "")
+def test_restart_of_all_nodes_is_an_outage_for_the_next_leader_too():
+    cluster = started()
+    cluster.run(2)
+    put(cluster, 40)
+    returned = stop_all(cluster, 50)
+    cluster.run(3)
+    cluster.leader().kill()
+    assert returned + GRACE_S - 0.5 <= expiry(cluster) <= returned + GRACE_S + LATE_S
+
+
+@fails_with(KeyTimers._walk, " - max(0.0, GRACE_S - ttl_s)", "")
+def test_key_that_was_written_after_an_outage_gets_no_grace():
+    cluster = started()
+    stop_all(cluster, 10)
+    first = cluster.machines.index(cluster.leader())
+    cluster.run(2)
+    deadline = put(cluster, 16)
+    cluster.transfer_leadership_to((first + 1) % 3)
+    cluster.run(10)
+    cluster.transfer_leadership_to(first)
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
 
 
 def test_full_volume_is_an_outage():
