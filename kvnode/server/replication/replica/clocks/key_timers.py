@@ -135,7 +135,8 @@ class KeyTimers:
             self._scan_position, self._is_scan_due = b"", False
         if self._scan_position is not None:
             self._walk(self._scan_position, known, basis.grace_until - self._clock.now)
-        due = self._deadlines.take_due(self._clock.now, EXPIRY_BATCH_MAX)
+        awaits_grace = self._scan_position is not None and self._clock.now < grace_until
+        due = [] if awaits_grace else self._deadlines.take_due(self._clock.now, EXPIRY_BATCH_MAX)
         for at in range(0, len(due), KEYS_PER_ENTRY):
             self._expire(tuple([(key, self._since[key]) for key in due[at : at + KEYS_PER_ENTRY]]))
         for _ in range(EXPIRY_BATCH_MAX // KEYS_PER_ENTRY if self._unstored else 0):
@@ -155,19 +156,19 @@ class KeyTimers:
                 self._deadlines.retry(key, self._clock.now + RETRY_S)
 
     def _walk(self, after: bytes, known: KnownTime, grace_s: float) -> None:
-        """Start the timers of the next keys, or shorten them to their countdowns."""
+        """Start the timers of the next keys, or adjust them to their countdowns and to the grace."""
         page = self._store.ttls(after=after, limit=SCAN_BATCH_MAX)
         now, latest_us = self._clock.now, self._wall_clock.countdown_start_us()
         for key, ttl in page:
             if self._since.get(key, ttl.since) != ttl.since or self._deadlines.is_taken(key):
                 continue
             left_ns = ttl.ttl_ns if ttl.countdown is None else known.left_ns(ttl.countdown)
-            ttl_s = ttl.ttl_ns / 1e9
+            ttl_s, timer_s = ttl.ttl_ns / 1e9, self._deadlines.get(key) - now
             # A short TTL counts from the end of the outage, however much later this scan is.
-            left_s = min(max(left_ns / 1e9, grace_s - max(0.0, GRACE_S - ttl_s)), ttl_s)
-            if now + left_s < self._deadlines.get(key):
+            left_s = max(min(timer_s, left_ns / 1e9, ttl_s), grace_s - max(0.0, GRACE_S - ttl_s))
+            if left_s != timer_s:
                 self._set(key, ttl.since, left_s)
-            is_extended = self._deadlines.get(key) > now + left_ns / 1e9 + ERROR_MAX_S
+            is_extended = left_s > left_ns / 1e9 + ERROR_MAX_S
             self._review_countdown(key, ttl, latest_us + SKEW_MAX_S * 1e6, is_extended=is_extended)
         self._scan_position = page[-1][0] if len(page) == SCAN_BATCH_MAX else None
 

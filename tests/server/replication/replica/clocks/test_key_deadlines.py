@@ -346,6 +346,25 @@ def test_key_that_was_written_after_an_outage_gets_no_grace():
     assert deadline <= expiry(cluster) <= deadline + LATE_S
 
 
+@fails_with(KeyTimers.run, "[] if awaits_grace else", "")
+@pytest.mark.parametrize("count", [1, 3])
+def test_leader_that_stays_through_an_outage_extends_its_timers(count, monkeypatch):
+    monkeypatch.setattr(key_timers, "SCAN_BATCH_MAX", 1)
+    cluster = started(count)
+    cluster.run(2)
+    for number in range(100):
+        put(cluster, 1000, b"a%d" % number)
+    put(cluster, 60, b"last")
+    cluster.run(57)
+    for machine in cluster.machines:
+        machine.clock.pause()
+    cluster.run(20)
+    for machine in cluster.machines:
+        machine.clock.resume()
+    returned = cluster.world.now
+    assert expiry(cluster, b"last") == pytest.approx(returned + GRACE_S, abs=LATE_S)
+
+
 def test_full_volume_is_an_outage():
     cluster = started(1)
     put(cluster, 50)

@@ -114,15 +114,18 @@ def test_removing_the_ttl_or_the_key_cancels_the_timer(leader: Leader, end: Comm
     assert leader.gone == []
 
 
-def test_process_pause_does_not_count_against_the_ttl(leader: Leader) -> None:
+@pytest.mark.parametrize(("pause_s", "left_s"), [(4, 4), (3600, 10)], ids=["short", "outage"])
+def test_process_pause_does_not_count_against_the_ttl(
+    leader: Leader, pause_s: int, left_s: int
+) -> None:
     """Writes that would have renewed the key could not be handled during the pause."""
     leader.apply(put(b"a", 10))
     leader.run(5)
-    leader.now += 3600
+    leader.now += pause_s
     leader.clock.tick()
-    leader.run(3)
+    leader.run(left_s - 0.5)
     assert leader.gone == []
-    leader.run(3)
+    leader.run(1)
     assert len(leader.gone) == 1
 
 
