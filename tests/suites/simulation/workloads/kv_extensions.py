@@ -123,7 +123,8 @@ class KvExtensions(Workload):
     def _write_timed(self, client: Client, node: SimNode) -> None:
         rng = client.rng
         key = b"x/%d" % rng.randrange(TIMED_KEYS)
-        ttl_ns = int(rng.choice((0.3, 1.0, 2.0, 4.0, 8.0)) * 1e9) + len(self._sent)
+        # A timer that starts early shows only if its TTL ends just before a tick.
+        ttl_ns = int(rng.choice((0.299, 0.999, 2.0, 4.0, 8.0)) * 1e9) + len(self._sent)
         self._sent[ttl_ns] = self.bench.now
         if ttl_ns > 8e9:  # few writes reach this key, so that it outlives leaders
             key += b"/%d" % rng.randrange(TIMED_KEYS)
