@@ -1,6 +1,6 @@
 # Image of a kvnode node. Build it from the root of the repository:
 #
-#   docker build -t kvnode:0.10.0-dev --build-arg VERSION=0.10.0-dev .
+#   docker build -t kvnode:0.11.0-dev --build-arg VERSION=0.11.0-dev .
 #
 # Without arguments, `docker run IMAGE` starts a development node on port 8500, like Consul's image.
 # Arguments replace that command: `IMAGE agent --data-dir=/data …`, `IMAGE kv get KEY`, or Consul's
@@ -98,7 +98,7 @@ HEALTHCHECK --interval=10s --timeout=5s --start-period=60s --retries=3 \
     CMD ["python3", "-m", "kvnode.cli.container_probe"]
 
 # Declared late so that a new version does not invalidate earlier layers.
-ARG VERSION=0.10.0-dev
+ARG VERSION=0.11.0-dev
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="kvnode" \
       org.opencontainers.image.description="A Consul-compatible, Raft-replicated key-value store" \

@@ -10,7 +10,7 @@ The private folders are ``server``, ``cli`` and ``common``, which ``ARCHITECTURE
 PYTEST_DONT_REWRITE: otherwise pytest, which loads kvnode's plugin, warns if this package is already imported.
 """
 
-__version__ = "0.10.0-dev"
+__version__ = "0.11.0-dev"
 
 
 def _reject_leftover_modules() -> None:

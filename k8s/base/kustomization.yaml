@@ -23,4 +23,4 @@ images:
   # There is no public image yet. Build one from the Dockerfile, push it, and set its name here or in an overlay.
   - name: kvnode
     newName: kvnode
-    newTag: 0.10.0-dev
+    newTag: 0.11.0-dev

@@ -18,4 +18,4 @@ labels:
 images:
   - name: kvnode
     newName: kvnode
-    newTag: 0.10.0-dev
+    newTag: 0.11.0-dev

@@ -28,4 +28,4 @@ configMapGenerator:
     files: [files/app.toml]
 images:
   - name: kvnode
-    newTag: 0.10.0-dev
+    newTag: 0.11.0-dev

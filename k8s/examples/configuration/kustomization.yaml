@@ -14,4 +14,4 @@ kind: Kustomization
 resources: [shop.yaml]
 images:
   - name: kvnode
-    newTag: 0.10.0-dev
+    newTag: 0.11.0-dev

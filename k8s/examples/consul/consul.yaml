@@ -51,7 +51,7 @@ spec:
       terminationGracePeriodSeconds: 10
       containers:
         - name: consul
-          image: kvnode:0.10.0-dev # was: consul:1.8
+          image: kvnode:0.11.0-dev # was: consul:1.8
           args:
             - agent
             - -server

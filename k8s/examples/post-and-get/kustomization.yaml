@@ -18,4 +18,4 @@ kind: Kustomization
 resources: [kubia.yaml]
 images:
   - name: kvnode
-    newTag: 0.10.0-dev
+    newTag: 0.11.0-dev

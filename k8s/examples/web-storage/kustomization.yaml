@@ -17,4 +17,4 @@ kind: Kustomization
 resources: [web.yaml]
 images:
   - name: kvnode
-    newTag: 0.10.0-dev
+    newTag: 0.11.0-dev

@@ -20,4 +20,4 @@ patches:
   - path: owner.yaml
 images:
   - name: kvnode
-    newTag: 0.10.0-dev
+    newTag: 0.11.0-dev

@@ -51,4 +51,4 @@ patches:
 images:
   - name: kvnode
     newName: registry.example/kvnode
-    newTag: 0.10.0-dev
+    newTag: 0.11.0-dev
