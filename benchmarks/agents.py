@@ -5,8 +5,6 @@ real connections, but no disk. The leader's CPU time is measured without agents 
 agents, both idle and under writes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

@@ -1,7 +1,5 @@
 """Simulates one application of a fleet: it registers an instance, keeps it healthy, and watches."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -3,8 +3,6 @@
 They run in another process, because their large bodies would delay the load generator.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

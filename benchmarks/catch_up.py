@@ -6,8 +6,6 @@ In each round, a follower is down until the others have compacted their logs. Th
 its process until it serves a linearizable read. It is empty in the first round, and has old data afterwards.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import statistics

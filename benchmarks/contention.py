@@ -1,7 +1,5 @@
 """Measures one contended lock: kvnode's Python client, and etcd's lock service through its JSON gateway."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from bisect import bisect_right, insort

@@ -6,8 +6,6 @@ compiled functions have no frames. Time spent in other threads is attributed to 
 event loop's thread is in.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import runpy

@@ -1,7 +1,5 @@
 """Overloads a server from many loopback addresses, which wrk cannot do."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Collects the hardware and software details needed to interpret benchmark results."""
 
-from __future__ import annotations
-
 import os
 import platform
 import subprocess

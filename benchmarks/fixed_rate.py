@@ -1,7 +1,5 @@
 """Runs the suites that load the systems as applications do, instead of saturating them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial

@@ -1,7 +1,5 @@
 """Formats the results of the fixed-rate suites: a column for each load, and a row for each figure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from statistics import median
 from typing import NamedTuple

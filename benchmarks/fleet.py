@@ -1,7 +1,5 @@
 """Measures what a fleet of applications costs at rest, and how soon its watchers see a deployment."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import math

@@ -6,8 +6,6 @@ HTTP/2 frames (RFC 9113) to a socket. It needs no header decoder, because a fail
 message.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Measures the latency and the CPU time of the mix at a fixed rate, far below saturation."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import time

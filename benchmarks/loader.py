@@ -3,8 +3,6 @@
 wrk cannot do this, because it repeats its requests for a fixed duration.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import ssl

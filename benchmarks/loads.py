@@ -1,7 +1,5 @@
 """The data and the requests of the comparison. They are deterministic, so all systems get the same."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The callers of `lock_rush.py`, which runs this file with the client of each version."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

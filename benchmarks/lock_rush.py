@@ -3,8 +3,6 @@
 Each version runs its own three servers and its own client, with a relay that delays every byte between them.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

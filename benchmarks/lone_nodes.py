@@ -1,7 +1,5 @@
 """Single servers with ACLs, and the CPU time that a client's run costs together with its server."""
 
-from __future__ import annotations
-
 import os
 import resource
 import subprocess

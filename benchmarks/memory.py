@@ -7,8 +7,6 @@ are full. Then the remaining caches and buffers are filled, one on top of the ot
 memory still grows in the last third of the lifetimes, or if its peak exceeds the limit.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

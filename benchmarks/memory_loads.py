@@ -1,7 +1,5 @@
 """The loads of `memory.py`: applications that share no name, and requests that fill each limit."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

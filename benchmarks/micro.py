@@ -9,8 +9,6 @@ and messages. The results show whether the CPU or the disk limits a cluster's th
 With ``--keys``, the script instead measures single-key reads and writes in stores of the given sizes.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

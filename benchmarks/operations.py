@@ -4,8 +4,6 @@ The reference is Consul where it has the operation, and otherwise one of `plain_
 recorded under Consul's name in both cases. `fixed_rate_tables` has the labels.
 """
 
-from __future__ import annotations
-
 import json
 import time
 import uuid

@@ -5,8 +5,6 @@ in short rounds, so that a change in the machine's speed affects all of them. Ea
 the rounds, followed by the quartiles. Above 1, a build is better than the first.
 """
 
-from __future__ import annotations
-
 import argparse
 import shlex
 import subprocess

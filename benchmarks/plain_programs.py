@@ -4,8 +4,6 @@ Run as ``plain_programs.py NAME [ARGUMENT ...]``, with ``CONSUL_HTTP_ADDR`` and 
 program imports only what it needs, because the imports count toward its cost.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

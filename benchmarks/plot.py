@@ -1,7 +1,5 @@
 """Draws the bar chart of docs/reference/benchmarks.md: kvnode's throughput relative to other systems."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from html import escape

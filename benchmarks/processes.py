@@ -4,8 +4,6 @@ them.
 This module works only on Linux.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import random

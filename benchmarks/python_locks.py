@@ -3,8 +3,6 @@
 Usage: python -m benchmarks.python_locks [LOCKS [SECONDS]]
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import tempfile

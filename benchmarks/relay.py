@@ -1,7 +1,5 @@
 """A TCP relay on loopback that delays every byte."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

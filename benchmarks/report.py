@@ -1,7 +1,5 @@
 """Print the saved results of `run.py` as Markdown, or write them to the benchmark page."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

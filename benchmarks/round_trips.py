@@ -4,8 +4,6 @@ Three nodes run on loopback, and reach each other through relays that delay ever
 connects without a delay, like a client in the same zone as its node.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

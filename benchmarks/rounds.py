@@ -1,7 +1,5 @@
 """Takes and verifies the measurements of a cell, with one system under load at a time."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

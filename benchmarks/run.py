@@ -3,8 +3,6 @@
 Progress goes to stderr, the tables to stdout, and the raw results to a JSON file for `report.py`.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shlex

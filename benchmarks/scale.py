@@ -11,8 +11,6 @@ records the highest latency of each kind and of a raw disk sync. Peak memory and
 event-loop stalls are recorded too. A failed step is reported, and the run continues.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -6,8 +6,6 @@ The data is restored from a generated snapshot. The script prints the memory of 
 from a write or a check's change to its watchers, and the time until a killed node serves a linearizable read.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -9,8 +9,6 @@ over the three servers, and a plot. A failed check ends the run with exit code 1
 `make endurance` adds a rolling upgrade, a rotation of the credentials, and the verdicts of `trends.py`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """The results of measurements, and pure functions that summarize them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from statistics import median

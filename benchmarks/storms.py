@@ -9,8 +9,6 @@ In the storm `addresses`, half of the connections have an address each. The othe
 address, like the clients behind a balancer.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

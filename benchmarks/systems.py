@@ -4,8 +4,6 @@ Each system runs with its defaults. All three sync their log on a quorum before 
 write.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Runs load generators that consist of many asyncio tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """Draws a recording of `soak.py`: one panel per quantity, with the events and the compared medians."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

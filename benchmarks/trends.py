@@ -5,8 +5,6 @@ median in the middle third by no more than a tolerance. Only samples between eve
 fills a volume or delays requests on purpose.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum

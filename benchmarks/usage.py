@@ -1,7 +1,5 @@
 """Measures the resources that a cluster uses during a period."""
 
-from __future__ import annotations
-
 import time
 from typing import NamedTuple
 

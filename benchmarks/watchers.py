@@ -1,7 +1,5 @@
 """Measures the time from a write to the responses of the blocking queries that wait for it."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import resource

@@ -1,7 +1,5 @@
 """Generates HTTP load with wrk."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

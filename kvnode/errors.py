@@ -59,8 +59,6 @@ errors distinguish the last two in ``took_effect``. An unconditional retry is sa
 Branch on an error's class or its ``reason``, never on its message.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Literal
 

@@ -3,7 +3,7 @@
 pytest loads this module in every run, so it imports the rest of kvnode only when a fixture is used.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # otherwise inspect.signature fails on the lazy imports
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

@@ -9,8 +9,6 @@ Every value is stored as JSON in a key. Reads are linearizable, and concurrent c
 programs are applied one after another.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping

@@ -3,8 +3,6 @@
 The fixtures of ``kvnode.pytest_plugin`` provide one. It also works without pytest.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import random

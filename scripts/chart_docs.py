@@ -8,8 +8,6 @@ cannot read ``values.yaml``, so they fill in missing values from ``files/default
 writes nothing and exits with 1 if a file is out of date.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from itertools import pairwise

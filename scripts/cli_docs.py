@@ -3,8 +3,6 @@
 ``python -m scripts.cli_docs`` prints the page. A test fails if the committed page is stale.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections import Counter

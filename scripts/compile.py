@@ -6,8 +6,6 @@ To use the build, set ``PYTHONPATH=FOLDER`` and ``PYTHONSAFEPATH=1``. ``--quick`
 without optimizations, which takes half the time and suits tests, but not benchmarks.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

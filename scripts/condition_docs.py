@@ -1,7 +1,5 @@
 """Prints the manual's table of conditions."""
 
-from __future__ import annotations
-
 import re
 import sys
 from importlib import import_module

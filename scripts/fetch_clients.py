@@ -8,8 +8,6 @@ are skipped, so a second run needs no network. A failed download is reported on 
 that need it are skipped. The exit code is 0 in both cases.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -11,8 +11,6 @@ Cached tools are skipped, so a second run needs no network. A failed download is
 the tests that need the tool are skipped. The exit code is 0 in both cases.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import os

@@ -1,7 +1,5 @@
 """Print the reference page of the warnings and errors that a node logs: ``python scripts/log_docs.py``."""
 
-from __future__ import annotations
-
 import ast
 import sys
 from collections import defaultdict

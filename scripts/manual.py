@@ -5,8 +5,6 @@ copies everything that can be reached from the README, gives each linked source 
 runs Zensical on the copy. The navigation comes from the tables of the two index pages.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@ A node exports some metrics only with TLS or ACLs, so the script enables both. A
 only after its first sample, so the labels come from the list of released interfaces instead.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 import subprocess

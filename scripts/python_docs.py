@@ -1,7 +1,5 @@
 """Writes docs/reference/python-api.md from the signatures and docstrings of the public modules."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Iterator

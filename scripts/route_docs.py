@@ -4,8 +4,6 @@
 date.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from typing import Any, Final, cast

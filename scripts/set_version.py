@@ -4,8 +4,6 @@ Between releases, the version is that of the next release followed by ``-dev``. 
 steps of a release.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

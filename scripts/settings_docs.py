@@ -3,8 +3,6 @@
 ``python -m scripts.settings_docs`` prints the page. A test fails if the committed page is stale.
 """
 
-from __future__ import annotations
-
 import sys
 from itertools import groupby
 from typing import Final

@@ -1,7 +1,5 @@
 """Wraps the lines of the generated reference pages."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from typing import Final

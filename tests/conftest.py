@@ -1,7 +1,5 @@
 """Shared settings of all tests."""
 
-from __future__ import annotations
-
 import gc
 import inspect
 import os

@@ -3,8 +3,6 @@
 The test files run in random order, each with a new seed. The last one finishes even if the time is up.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import shlex

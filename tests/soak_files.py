@@ -3,8 +3,6 @@
 This module uses only the standard library, because the release check starts before ``.venv`` exists.
 """
 
-from __future__ import annotations
-
 import subprocess
 from typing import Final
 

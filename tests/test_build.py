@@ -1,7 +1,5 @@
 """No build changes the checkout, and the extension modules that an earlier build left there do no harm."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

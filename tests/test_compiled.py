@@ -1,7 +1,5 @@
 """The compiled modules of a release behave like the interpreted ones that all other tests use."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Finds constructs that are slow or leak only when compiled, where no other test would notice."""
 
-from __future__ import annotations
-
 import ast
 import tomllib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Checks the project's conventions for source files and documents."""
 
-from __future__ import annotations
-
 import ast
 import re
 import tomllib

@@ -1,7 +1,5 @@
 """The programs in examples/, as real processes."""
 
-from __future__ import annotations
-
 import os
 import queue
 import subprocess

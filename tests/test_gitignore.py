@@ -1,7 +1,5 @@
 """Git ignores the tokens, keys and backups that the manual's commands write into the checkout."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

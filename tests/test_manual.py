@@ -1,7 +1,5 @@
 """The site resolves every link, and the manual has the pages that messages refer to."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The pytest plugin, in a separate pytest run as in an application's project."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The logic of ``make release-check``, with stand-in steps in a temporary repository."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The workflows provide the programs that the tests need."""
 
-from __future__ import annotations
-
 import pytest
 import yaml
 

@@ -4,8 +4,6 @@ Typer gets the options first, each with its value as a separate word, then ``--`
 value is therefore never mistaken for an option.
 """
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from itertools import pairwise
 from typing import Any, Final, NoReturn

@@ -1,7 +1,5 @@
 """Names the tokens that have made changes. The cluster records only their accessor IDs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Sends a command's independent requests concurrently, so that they share round trips and commits."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final

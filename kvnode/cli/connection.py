@@ -5,8 +5,6 @@ ACL options in its place. The options and environment variables have the same me
 A parameter of such a command whose type is another dataclass stands for one option per field.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable, Coroutine

@@ -4,8 +4,6 @@ The container engine does not pass the node's arguments to its health check. Thi
 process and loads the same settings, so it follows the address, the port and HTTPS wherever they were set.
 """
 
-from __future__ import annotations
-
 import http.client
 import os
 import ssl

@@ -1,7 +1,5 @@
 """Parses durations on the command line: ``30``, ``30s``, ``1m30s``, ``1 h``, ``500ms``."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any, Final

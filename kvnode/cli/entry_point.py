@@ -1,7 +1,5 @@
 """Interprets the command of a container, which may have been written for kvnode's image or Consul's."""
 
-from __future__ import annotations
-
 import os
 import shutil
 

@@ -1,7 +1,5 @@
 """Formats results as JSON and tables. It does not import typer, so that ``fast_start`` can use it."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterable, Sequence

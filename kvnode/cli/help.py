@@ -1,7 +1,5 @@
 """Formats ``--help``. Option names are never truncated, and each example has its own line."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import shutil

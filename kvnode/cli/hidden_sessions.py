@@ -1,7 +1,5 @@
 """Determines whether a list of sessions is complete. Servers omit hidden sessions without an error."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Final
 

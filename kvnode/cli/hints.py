@@ -1,7 +1,5 @@
 """Prints advice on stderr, or with ``--output json`` adds it to the result, so that ``2>&1 | jq`` works."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reads a command's input from arguments, files and stdin."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

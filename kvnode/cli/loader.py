@@ -1,7 +1,5 @@
 """Loads commands by name, so that a command imports only its own module."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from copy import copy
 from importlib import import_module

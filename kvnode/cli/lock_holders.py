@@ -1,7 +1,5 @@
 """Names the sessions that hold locks. It does not import typer, so that ``kvnode lock`` starts quickly."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The entry point of ``kvnode``: runs a command and turns errors into exit codes."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Stops a command whose prefix also selects a neighboring folder; see ``keys.missing_slash``."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -1,7 +1,5 @@
 """Prints results and messages, and sets the exit code."""
 
-from __future__ import annotations
-
 import base64
 import json
 import sys

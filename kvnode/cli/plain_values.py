@@ -4,8 +4,6 @@ Most command lines have only defaults, strings and choices. Every other value st
 does every error.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from functools import partial
 from typing import Any, Final

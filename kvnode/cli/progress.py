@@ -1,7 +1,5 @@
 """The progress bar of long commands."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable, Iterator

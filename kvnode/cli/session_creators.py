@@ -3,8 +3,6 @@
 The command does the matching, because a server that ignored a filter would select every session.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

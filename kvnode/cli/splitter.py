@@ -9,8 +9,6 @@ Users can write a command in any common style:
 An error quotes a word only if it looks like an option name, because any other word may be a secret.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Writes to stdout and stderr, which may be closed, full, or a pipe whose reader has exited."""
 
-from __future__ import annotations
-
 import io
 import os
 import re

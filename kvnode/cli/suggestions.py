@@ -1,7 +1,5 @@
 """Suggests kvnode's equivalents for commands and options from Consul, etcd and other tools."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _COMMANDS: Final = {

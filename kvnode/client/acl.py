@@ -3,8 +3,6 @@
 ACL objects are dictionaries with the fields of the HTTP API, as in the files of ``kvnode acl apply``.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, Literal

@@ -4,8 +4,6 @@ A small plan is one transaction. A larger one, or one with TTLs, uses ``/batch``
 gets several transactions, and a request for each key with a TTL.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections import Counter, deque

@@ -1,7 +1,5 @@
 """The service discovery methods of ``KvnodeClient``."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import AsyncGenerator, Mapping, Sequence

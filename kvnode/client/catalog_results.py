@@ -1,7 +1,5 @@
 """The result types of service discovery and of sessions, and their parsers."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field

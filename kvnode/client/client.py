@@ -1,7 +1,5 @@
 """``KvnodeClient``, the asynchronous client."""
 
-from __future__ import annotations
-
 import json as json_module
 import math
 import os

@@ -1,7 +1,5 @@
 """Compares two sets of keys, and decides which differences may be applied. This module does no I/O."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace

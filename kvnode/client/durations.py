@@ -1,7 +1,5 @@
 """Converts the durations and times that the client's methods accept."""
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta

@@ -3,7 +3,7 @@
 The command line's fast start imports this module, so it imports little.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # otherwise inspect.signature fails on the lazy imports
 
 import os
 from typing import TYPE_CHECKING, Final

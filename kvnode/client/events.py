@@ -1,7 +1,5 @@
 """A parser for server-sent events (WHATWG HTML §9.2)."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from kvnode.errors import RemoteProtocolError

@@ -4,8 +4,6 @@ Every error must state whether the request may have taken effect (RC-58). The re
 only if the connection was never established, or if the server reports it.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Callable, Iterator, Mapping

@@ -6,7 +6,7 @@ address. It therefore yields every change once, whatever happens to nodes and co
 ``Compacted``, after it was disconnected for longer than changes are retained.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # otherwise inspect.signature fails on the lazy imports
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence

@@ -4,8 +4,6 @@ Each is a context manager and a decorator, has methods for use without a block, 
 has ended. The base classes hold the logic, which ``sync_handles`` shares.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import weakref

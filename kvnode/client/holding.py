@@ -5,8 +5,6 @@ either. The jobs may still be late, as in a paused process, so whether it is hel
 deadline. A waiter needs no job: it renews between its attempts, and replaces an expired session.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import operator

@@ -1,6 +1,6 @@
 """The key-value methods of ``KvnodeClient``."""
 
-from __future__ import annotations
+from __future__ import annotations  # otherwise inspect.signature fails on the lazy imports
 
 import json
 from collections.abc import Callable

@@ -4,8 +4,6 @@ It follows the prefix with blocking queries instead of a change feed. Each respo
 transaction never appears in part, and no outage is too long to resume from.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -9,8 +9,6 @@ loss, so the protected resource should check a fencing token
 (``docs/concepts/sessions-and-locks.md``).
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -3,8 +3,6 @@
 If n calls competed, each round would have one winner, and they would need about n² / 2 attempts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import Callable

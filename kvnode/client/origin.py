@@ -8,8 +8,6 @@ kvnode marks every response with a header. Consul 1.8 marks only reads, and a pr
 unmarked response is foreign only if neither server would have sent it for that route.
 """
 
-from __future__ import annotations
-
 import html
 import re
 import unicodedata

@@ -1,7 +1,5 @@
 """Checks a plan against its cluster, and applies a saved one in a single write to ``/plan``."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

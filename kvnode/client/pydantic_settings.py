@@ -4,8 +4,6 @@ A key directly under the prefix, or with a field's alias as its name, is read by
 variable. Folders are converted here, to the mappings and lists of the file that was imported.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from contextlib import nullcontext, suppress

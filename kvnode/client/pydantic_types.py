@@ -1,7 +1,5 @@
 """Inspects the type annotations of settings, to determine what a key or a folder stands for."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

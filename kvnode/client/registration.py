@@ -9,8 +9,6 @@ and an earlier process may have failed to deregister. The notes of the check the
 client finds its copies in the catalog. The ID would not suffice, because it is unique only within a node.
 """
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 import json

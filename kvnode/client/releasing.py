@@ -1,7 +1,5 @@
 """Releases a lock and destroys its session, if necessary in the background."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Coroutine

@@ -4,8 +4,6 @@ Every ``parse_…`` function raises ``RemoteProtocolError`` for a malformed resp
 quotes a response that can contain values, because they may be secrets.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from binascii import a2b_base64

@@ -1,7 +1,5 @@
 """Builds the URLs, query parameters and bodies of requests."""
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64decode

@@ -1,7 +1,5 @@
 """The results of a search in the names and values of keys."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The snapshot methods of ``KvnodeClient``, which stream archives without holding them in memory."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Reads configuration files for ``Source.from_files``."""
 
-from __future__ import annotations
-
 import os
 import warnings
 from collections.abc import Sequence

@@ -4,7 +4,7 @@ It has no logic of its own. Every method runs the ``KvnodeClient`` method of the
 thread, where it uses the plain transport.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # otherwise inspect.signature fails on the lazy imports
 
 import os
 import threading

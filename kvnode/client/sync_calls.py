@@ -1,7 +1,5 @@
 """Tracks the calls of a ``SyncKvnodeClient``, so that another thread or a signal handler can end them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -1,7 +1,5 @@
 """The blocking variants of the objects in ``handles``."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """TLS settings of a client."""
 
-from __future__ import annotations
-
 import copy
 import os
 import ssl

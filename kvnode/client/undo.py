@@ -1,6 +1,6 @@
 """The methods of ``KvnodeClient`` that list writes, compare sets of keys and apply the difference."""
 
-from __future__ import annotations
+from __future__ import annotations  # otherwise inspect.signature fails on the lazy imports
 
 from collections.abc import Iterable
 from os import PathLike

@@ -4,8 +4,6 @@ A server advises in terms of the HTTP API, after the last semicolon of its messa
 here, the client gives its own advice instead: in terms of Python, or of options if the command line runs it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final

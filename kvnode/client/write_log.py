@@ -1,7 +1,5 @@
 """Reads the recent writes of a cluster."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ it. ``kvnode status``, ``/pods``, the web UI, the readiness report, the gauge ``
 manual's table all derive from that. The mistakes of clients are not conditions; see ``catalog.findings``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import StrEnum
 from typing import Final, NamedTuple

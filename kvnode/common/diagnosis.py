@@ -1,7 +1,5 @@
 """Explains a cluster's problems from the response of ``/pods``, for ``kvnode status`` and the web UI."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -17,8 +17,6 @@ compares the two.
 This module imports nothing from kvnode, so every layer can use it.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import IO, Final, NamedTuple
 

@@ -4,8 +4,6 @@
 call ``shape_of`` once for each hint and build a function for the result, so requests traverse no hints.
 """
 
-from __future__ import annotations
-
 import sys
 from types import UnionType
 from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin, get_type_hints

@@ -3,8 +3,6 @@
 The only argument is the number of seconds for which the parent of a leader may be silent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """``Node`` and ``SyncNode``, the context managers of an embedded node."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable, Sequence

@@ -3,8 +3,6 @@
 A thread reads the child's output, so the status stays current while the application's event loop is blocked.
 """
 
-from __future__ import annotations
-
 import atexit
 import json
 import logging

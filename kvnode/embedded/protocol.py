@@ -4,8 +4,6 @@ The node writes JSON lines to its standard error: log events and status reports.
 bytes to the node's standard input.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 FLAGS_VARIABLE: Final = "_KVNODE_EMBEDDED_FLAGS"

@@ -1,7 +1,5 @@
 """Turns the arguments of an embedded node into flags of ``kvnode agent``."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple

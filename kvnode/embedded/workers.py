@@ -4,8 +4,6 @@ The worker that locks the file runs the node, and writes its status into the fil
 are POSIX record locks, which end with their process and which a fork does not inherit.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """The settings of raftos, and their translation to those of a node."""
 
-from __future__ import annotations
-
 import difflib
 import hashlib
 import hmac

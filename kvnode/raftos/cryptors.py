@@ -1,7 +1,5 @@
 """The values of the setting ``cryptor``. They are never called, because kvnode encrypts with TLS."""
 
-from __future__ import annotations
-
 from typing import Final
 
 

@@ -1,7 +1,5 @@
 """The exception that raftos programs catch."""
 
-from __future__ import annotations
-
 from kvnode.errors import KvnodeError
 
 

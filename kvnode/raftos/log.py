@@ -1,7 +1,5 @@
 """The logger of this package."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

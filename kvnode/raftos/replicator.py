@@ -1,7 +1,5 @@
 """Replicated values, dictionaries and lists."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import functools

@@ -1,7 +1,5 @@
 """The encodings of replicated values."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Starts and stops the nodes of this process, and reports their leader."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The class methods of ``raftos.State``."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Real nodes for the CLI tests, as separate processes on free ports."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import shlex

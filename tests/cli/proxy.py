@@ -1,7 +1,5 @@
 """A reverse proxy that serves the API under a path prefix, and its own 404 page elsewhere."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from http.client import HTTPConnection

@@ -1,7 +1,5 @@
 """A loopback proxy that gives a real S3 server the quirks of other providers."""
 
-from __future__ import annotations
-
 import http.client
 import re
 import ssl

@@ -1,7 +1,5 @@
 """The secrets of the nodes that the CLI tests share, and the type of the ``run`` fixture."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from typer.testing import Result

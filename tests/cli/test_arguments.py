@@ -1,7 +1,5 @@
 """Separating the options of a command line from its arguments."""
 
-from __future__ import annotations
-
 import pytest
 from typer.testing import CliRunner
 

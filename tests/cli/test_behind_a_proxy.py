@@ -1,7 +1,5 @@
 """The commands behind a proxy that serves the API under a path prefix."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from pathlib import Path

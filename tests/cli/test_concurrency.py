@@ -1,7 +1,5 @@
 """Commands that send many requests."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """The precedence of the sources of an ACL token."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

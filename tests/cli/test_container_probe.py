@@ -1,7 +1,5 @@
 """The image's health check. ``tests/suites/deployment/test_containers.py`` runs it in a container."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

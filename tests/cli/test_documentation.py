@@ -1,7 +1,5 @@
 """The generated reference page of the command line."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from scripts.cli_docs import markdown

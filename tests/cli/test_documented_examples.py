@@ -1,7 +1,5 @@
 """The shell examples in the manual work as written, and print the output that the pages show."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

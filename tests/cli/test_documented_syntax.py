@@ -1,7 +1,5 @@
 """Every ``kvnode`` command line in the documentation parses, including those that no test can run."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Duration parsing, and its use in every option that takes a duration."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The interpretation of a container's command."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.cli.entry_point import program_of

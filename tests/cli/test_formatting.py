@@ -1,7 +1,5 @@
 """Text from other users cannot forge a row of the output."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.cli.acl.text import format_list

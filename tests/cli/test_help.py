@@ -1,7 +1,5 @@
 """The output of ``--help``."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Commands point out probable mistakes, are silent otherwise, and keep their JSON output parsable."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

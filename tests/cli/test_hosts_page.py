@@ -7,8 +7,6 @@ Each host is a directory and a loopback address. The steps that need root or sys
 test runs the unit's ``ExecStart`` itself.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

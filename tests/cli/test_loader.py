@@ -1,7 +1,5 @@
 """Frequently used commands import few modules. The tests count modules instead of measuring time."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The command line names the holder of a lock that is in its way."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The entry point: version, help and exit codes."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

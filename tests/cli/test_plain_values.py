@@ -1,7 +1,5 @@
 """A value that bypasses typer's conversion has the result that typer would have given it."""
 
-from __future__ import annotations
-
 import pytest
 import typer
 

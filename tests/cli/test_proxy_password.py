@@ -1,7 +1,5 @@
 """``CONSUL_HTTP_AUTH`` behind a proxy that requires HTTP Basic authentication."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The commands in the README and the cheat sheet work as written."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """``kvnode session list`` and ``destroy``, by the sessions' creators."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Commands never print a traceback with pipes, closed or full streams, or names that are not UTF-8."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

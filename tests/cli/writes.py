@@ -1,7 +1,5 @@
 """Finds the last write, and the command that undoes it."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Fixtures that serve the real HTTP routes in this process."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

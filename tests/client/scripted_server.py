@@ -1,7 +1,5 @@
 """An HTTP server that gives scripted responses to the client."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

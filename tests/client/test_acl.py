@@ -1,7 +1,5 @@
 """ACL administration."""
 
-from __future__ import annotations
-
 from uuid import uuid4
 
 import pytest

@@ -1,7 +1,5 @@
 """Service discovery, sessions and arbitrary requests."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 

@@ -1,7 +1,5 @@
 """``KvnodeClient``: parsing of results, failover, and which requests are retried."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

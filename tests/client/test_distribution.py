@@ -1,7 +1,5 @@
 """The ``kvnode-client`` distribution, installed with and without the server."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The examples in README.md and docs/reference/python.md run as they stand, and are typed."""
 
-from __future__ import annotations
-
 import re
 import runpy
 import subprocess

@@ -1,7 +1,5 @@
 """``ChangeFeed`` with nodes that disconnect, hang and lose their leader."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Locks, elections and sessions as context managers, and transactions."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Writes are retried with an idempotency key, but only against kvnode. Also tests kvnode's extensions."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

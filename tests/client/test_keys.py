@@ -1,7 +1,5 @@
 """Reading and writing single keys with ``KvnodeClient``."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

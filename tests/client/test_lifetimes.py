@@ -1,7 +1,5 @@
 """Clients and their long-lived objects across threads, event loops and processes."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import subprocess

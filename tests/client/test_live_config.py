@@ -1,7 +1,5 @@
 """``KvnodeClient.live_config``. tests/test_pytest_plugin.py covers an outage of real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

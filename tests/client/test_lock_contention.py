@@ -1,7 +1,5 @@
 """Waiters get a mutex in order and with few requests, and pause only during a lock-delay."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Address parsing, and responses that come from neither kvnode nor Consul."""
 
-from __future__ import annotations
-
 import traceback
 from io import BytesIO
 

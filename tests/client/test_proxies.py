@@ -1,7 +1,5 @@
 """A response that did not come from the cluster is an outage, unless it denies access."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Settings from an imported file equal the settings from the file itself."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import make_dataclass
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The settings source for pydantic-settings."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

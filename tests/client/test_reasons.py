@@ -1,7 +1,5 @@
 """The client's errors have a reason, whether or not the server sends one."""
 
-from __future__ import annotations
-
 import json
 import pickle
 from base64 import b64encode

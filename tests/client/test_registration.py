@@ -1,7 +1,5 @@
 """``KvnodeClient.service``. tests/test_pytest_plugin.py covers its failover between real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 

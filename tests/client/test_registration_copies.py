@@ -1,7 +1,5 @@
 """``KvnodeClient.service`` removes its own copies of an instance from other nodes, and no others."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """``kvnode.replicated``: shared values and leader election callbacks."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import AsyncMock
 

@@ -3,8 +3,6 @@
 All servers share one cluster and its outages. The test installs them into an environment of its own.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import re

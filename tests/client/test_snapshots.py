@@ -1,7 +1,5 @@
 """Which of several addresses receives the download or the upload of a snapshot."""
 
-from __future__ import annotations
-
 from io import BytesIO
 
 import pytest

@@ -1,7 +1,5 @@
 """``SyncKvnodeClient`` in threads, in a notebook, after a fork and at interpreter exit."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import io

@@ -1,7 +1,5 @@
 """Listing writes, comparing sources and applying the difference with the Python client."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import AsyncIterator, Callable

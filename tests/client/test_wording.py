@@ -1,7 +1,5 @@
 """Errors give advice in the words of Python, or of the command line."""
 
-from __future__ import annotations
-
 import ast
 import re
 import traceback

@@ -1,7 +1,5 @@
 """The declared limits, their messages, and their table in the manual."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A single embedded node. tests/test_examples.py covers clusters, and the death of the application."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

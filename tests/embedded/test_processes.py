@@ -1,7 +1,5 @@
 """Embedded nodes in applications that have several workers, or that freeze."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The defaults and the validation of an embedded node's settings."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

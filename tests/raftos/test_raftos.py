@@ -1,7 +1,5 @@
 """raftos's API on one node. tests/test_examples.py covers a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from pathlib import Path

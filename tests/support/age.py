@@ -1,7 +1,5 @@
 """Keys for encrypted archives, and the reference implementation of age."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A fixture that starts ``kvnode agent`` processes with the flags of a test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 

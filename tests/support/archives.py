@@ -2,8 +2,6 @@
 ``msgpack``.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

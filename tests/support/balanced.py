@@ -1,7 +1,5 @@
 """Three servers in this process, on virtual time, that clients reach directly or as ``lb``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -6,8 +6,6 @@ node on the released build uses that build's Raft core, log, store, formation an
 results pass through both builds' codecs as bytes, as they do between real nodes.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Other clusters on the network of a simulated cluster, which nobody has configured as part of it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

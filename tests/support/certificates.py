@@ -1,7 +1,5 @@
 """Generates certificates, and lets tests replace their files."""
 
-from __future__ import annotations
-
 import ssl
 from dataclasses import dataclass
 from functools import cache

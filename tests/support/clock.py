@@ -9,8 +9,6 @@ stays busy for that long while other processes continue. When a process exits, i
 dropped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import math

@@ -1,7 +1,5 @@
 """An in-process cluster of real replicas on virtual time, for scripted tests and the simulator."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

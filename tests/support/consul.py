@@ -1,7 +1,5 @@
 """Locates Consul and its clients, and starts a Consul server to compare with."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

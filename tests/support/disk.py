@@ -10,8 +10,6 @@ A test can inject write errors, sync errors (which leave unsynced data permanent
 full disk, corruption at rest, and a crash at any operation.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator

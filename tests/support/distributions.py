@@ -1,7 +1,5 @@
 """The installed distributions that a distribution needs."""
 
-from __future__ import annotations
-
 from importlib.metadata import distribution
 
 from packaging.requirements import Requirement

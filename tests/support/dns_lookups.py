@@ -1,7 +1,5 @@
 """Queries the DNS port of a node process."""
 
-from __future__ import annotations
-
 import socket
 
 from dnslib import DNSRecord

@@ -3,8 +3,6 @@
 It runs in a thread, on a free loopback port for UDP and TCP. Its attributes may be changed at any time.
 """
 
-from __future__ import annotations
-
 import random
 import select
 import socket

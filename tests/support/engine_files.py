@@ -1,7 +1,5 @@
 """Access to the files of an open or killed RocksDB engine, which deletes obsolete files in the background."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import struct

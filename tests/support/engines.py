@@ -1,7 +1,5 @@
 """Memory engines that share the faults of a simulated disk, and can charge simulated CPU time."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """A fixture that starts a real etcd."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Virtual time for a running asyncio event loop, whose sockets stay real."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

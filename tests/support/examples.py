@@ -1,7 +1,5 @@
 """Runs example commands from the documentation, one by one or as a whole procedure in a terminal."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

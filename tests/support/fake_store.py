@@ -1,7 +1,5 @@
 """A mock of the KV API on virtual time, in which tests plant faults."""
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64encode
 from collections.abc import AsyncIterator, Callable

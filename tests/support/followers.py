@@ -1,7 +1,5 @@
 """Leaves followers behind, and checks that they catch up."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvnode.server.core.raft.types import SnapshotMeta

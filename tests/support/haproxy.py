@@ -1,7 +1,5 @@
 """A round-robin HAProxy in front of a cluster's nodes."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """Simulated clusters whose nodes list only some of the others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any

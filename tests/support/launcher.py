@@ -11,8 +11,6 @@ A node's keeper waits for it and reports its exit code. All of them exit when th
 That needs Linux, so other systems start each node as a plain subprocess.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import gc

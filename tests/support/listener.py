@@ -1,7 +1,5 @@
 """Closes an asyncio server while clients still connect to it."""
 
-from __future__ import annotations
-
 import asyncio
 
 

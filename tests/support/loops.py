@@ -1,7 +1,5 @@
 """A fake event loop whose iterations and clock are controlled by the test."""
 
-from __future__ import annotations
-
 from functools import partial
 
 

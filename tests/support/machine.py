@@ -4,8 +4,6 @@ Each process runs the real replica, log, identity and snapshot code on the memor
 simulated clock, threads and network. The simulator extends it with random timing and invariant checks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any

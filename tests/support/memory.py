@@ -1,7 +1,5 @@
 """Measures retained memory in a process of its own, where no other test allocates."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import platform

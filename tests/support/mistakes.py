@@ -1,7 +1,5 @@
 """Operator actions that can fork the history of a simulated cluster, and the observation of the result."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 from unittest import mock

@@ -10,8 +10,6 @@ tolerate (RC-27). Frames pass through the real framing code and limits of the re
 rejected frame closes the connection.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

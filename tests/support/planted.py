@@ -1,8 +1,5 @@
 """Puts a fixed bug back into a function, to prove that its regression test still detects it."""
 
-from __future__ import annotations
-import __future__
-
 import inspect
 import textwrap
 from collections.abc import Callable, Iterator
@@ -24,7 +21,7 @@ def rewriting(target: Any, correct: str, wrong: str) -> Callable[[], Any]:
         assert source.count(correct) == 1, f"{function.__qualname__} must contain {correct!r} once"
         # The enclosing class lets a method call ``super()``.
         source = "class _:\n" + textwrap.indent(source.replace(correct, wrong), " ")
-        code = compile(source, "<planted bug>", "exec", __future__.annotations.compiler_flag)
+        code = compile(source, "<planted bug>", "exec")
         generics = (
             [f"<generic parameters of {original.co_name}>"] if function.__type_params__ else []
         )

@@ -1,7 +1,5 @@
 """Ports for processes that tests start."""
 
-from __future__ import annotations
-
 import atexit
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The code blocks of the manual's procedures, and the list of the tests that execute them."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 import tomllib

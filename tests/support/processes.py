@@ -1,7 +1,5 @@
 """Starts, kills, pauses and wipes real node processes on loopback, and records writes to them."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

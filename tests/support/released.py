@@ -1,7 +1,5 @@
 """Runs the previous release of kvnode alongside the current one, with the same interpreter."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

@@ -5,8 +5,6 @@ records their responses. ``test_volumes.py`` opens the volumes with the current 
 requests.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from dataclasses import asdict, dataclass, field, replace

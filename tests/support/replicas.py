@@ -1,7 +1,5 @@
 """A real replica for tests of the code above it: the HTTP API, DNS and the agent's components."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """A node's HTTP server in the test's process."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -4,8 +4,6 @@ Each simulated process has its own event loop. Its connections are reliable stre
 the network is cut, as TCP connections do.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections import deque

@@ -1,7 +1,5 @@
 """Mounts a small volume, fills it and frees it again."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

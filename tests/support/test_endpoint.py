@@ -1,7 +1,5 @@
 """An in-process server and a real process take the same options and requests."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

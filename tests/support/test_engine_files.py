@@ -1,7 +1,5 @@
 """The purge tests rely on the search of an open engine's files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

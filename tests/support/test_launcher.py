@@ -1,7 +1,5 @@
 """Test nodes are forked from a process that has already imported kvnode."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A volume that a test keeps full has no free byte, whatever the node deletes."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

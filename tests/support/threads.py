@@ -5,8 +5,6 @@ Operations queued during a write join the next group. If the process dies, the c
 up to a random disk operation (``SimCrash``). A scripted test can ``hold`` a thread and ``release`` its work.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Divides the cases of a test between CI, ``make soak`` and the release gate."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Shortens the timers that last an hour or more, so that they fire during a test."""
 
-from __future__ import annotations
-
 from typing import Final
 
 SHORT_S: Final = 10

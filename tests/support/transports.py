@@ -1,7 +1,5 @@
 """Peer transports on loopback, with a handler that records every callback."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Generates large amounts of reproducible values quickly."""
 
-from __future__ import annotations
-
 import json
 import random
 from functools import cache

@@ -1,7 +1,5 @@
 """Waits for a condition. The deadline only catches a hang, and says nothing about speed."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time

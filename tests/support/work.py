@@ -1,7 +1,5 @@
 """Counts the rows that are read in one event-loop iteration."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any

@@ -5,8 +5,6 @@ page does not load, and the person pastes its address instead. That works with e
 useless to others, because redeeming it takes a nonce that stays in this process.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

@@ -5,8 +5,6 @@ the file has yet to create. A parameter on the write routes would be unsafe, bec
 ignore it and write.
 """
 
-from __future__ import annotations
-
 import json
 import uuid
 from bisect import bisect_left, insort

@@ -1,7 +1,5 @@
 """Reads the JSON or YAML file of ``kvnode acl apply``."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The options that link policies, roles, identities and templated policies to a token or a role."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 

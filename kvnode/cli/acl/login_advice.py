@@ -1,7 +1,5 @@
 """Warns about auth methods and binding rules that are valid, but probably not what the operator meant."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Formats the result of a login, and its explanation."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """The operations that the ``kvnode acl`` commands share: find, create, update, delete and print."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum

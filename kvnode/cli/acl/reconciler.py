@@ -5,8 +5,6 @@ A token's mark includes the start of its accessor ID, because a clone inherits t
 inherit the owner. Quotas have no description, so they have no owner and are never pruned.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import uuid

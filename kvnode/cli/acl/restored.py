@@ -6,8 +6,6 @@ the cluster in which it was last applied. A recovery, or a restore into the same
 that name, so a rotation after an incident still revokes the old token.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

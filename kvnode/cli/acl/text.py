@@ -1,7 +1,5 @@
 """Formats ACL objects in the layout of Consul's command line, which scripts parse."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """The options that name the keys of encrypted archives, and the reading of those keys."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from functools import cached_property

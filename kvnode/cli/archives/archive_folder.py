@@ -5,8 +5,6 @@ An *anonymous* archive, ``kvnode-TIME.snap``, could be from any cluster. Release
 anonymous *copy* of a source's newest archive, which is recognized by its equal time and size.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta

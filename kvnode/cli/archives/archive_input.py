@@ -1,7 +1,5 @@
 """Opens the snapshot archive that an argument names: a file, standard input, or an object in S3."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

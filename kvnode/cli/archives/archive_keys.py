@@ -1,7 +1,5 @@
 """Reads the keys under a prefix out of an archive, without restoring it."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from itertools import pairwise

@@ -5,8 +5,6 @@ takes the newest. The endpoint and the credentials come from the standard variab
 ``AWS_ENDPOINT_URL``, ``AWS_REGION``, ``AWS_ACCESS_KEY_ID`` and ``AWS_CA_BUNDLE``. Needs the extra ``s3``.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -1,7 +1,5 @@
 """Sums up a run in the one sentence with which every report begins."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, Final

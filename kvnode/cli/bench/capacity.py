@@ -3,8 +3,6 @@
 A step with too few requests for a percentile is repeated for longer, if the result would rest on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import ceil, inf
 from typing import Any, Final, NamedTuple

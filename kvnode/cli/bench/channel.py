@@ -1,7 +1,5 @@
 """The messages between a benchmark and its generator processes, and their private socket."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import socket

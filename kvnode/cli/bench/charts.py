@@ -1,7 +1,5 @@
 """Draws line and bar charts as inline SVG, so that a report needs neither scripts nor a network."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from html import escape
 from math import ceil, floor, log10

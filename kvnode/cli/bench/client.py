@@ -1,7 +1,5 @@
 """Turns the operations of a benchmark into requests, and classifies their responses."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from random import Random

@@ -4,8 +4,6 @@ As in benchstat, a difference must pass the Mann-Whitney U test. Consecutive rou
 machine, so they vary less than separate runs do. The medians must therefore also differ by a margin.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import comb, inf
 from statistics import median

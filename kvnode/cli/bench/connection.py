@@ -1,7 +1,5 @@
 """One HTTP connection of a benchmark, with one request in flight."""
 
-from __future__ import annotations
-
 import asyncio
 from ipaddress import ip_address
 from typing import Final, NamedTuple, cast

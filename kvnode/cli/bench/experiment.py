@@ -1,7 +1,5 @@
 """Runs a benchmark's warm-up, measurement and verification, and returns their JSON document."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, closing, suppress

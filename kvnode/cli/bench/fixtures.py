@@ -1,7 +1,5 @@
 """The session and the services that some operations need, and the requests that create and remove them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from math import ceil

@@ -1,7 +1,5 @@
 """A latency histogram with buckets that are 2 % wide, for percentiles in constant memory."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable
 from math import ceil, log

@@ -1,7 +1,5 @@
 """Tracks which values each benchmark key may hold, so that lost writes can be detected."""
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections import Counter

@@ -1,7 +1,5 @@
 """Measures the load generator's own delays, which are part of every latency that it reports."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ A node batches more as its load grows, so a busy core is a limit only if the run
 A slow disk or a wait for a core adds latency at any load, but is not named if the thresholds were met.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 

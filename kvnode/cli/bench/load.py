@@ -1,7 +1,5 @@
 """The phases of a benchmark: create its data, run the load, verify the keys, delete the data."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Records the server's version, each change of the leader, and other runs' writes during a benchmark."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import closing

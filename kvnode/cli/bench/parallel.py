@@ -5,8 +5,6 @@ of the keys, and afterwards takes back that of the worker's own keys. It counts 
 in the order of their completion, so every figure means the same as with one process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """The parameters of a benchmark, and the possible outcomes of a request."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields

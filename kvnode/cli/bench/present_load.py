@@ -1,7 +1,5 @@
 """Derives the rate and the mix of a cluster's present load from its report of usage."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass
 from typing import Any, Final

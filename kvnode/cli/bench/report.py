@@ -1,7 +1,5 @@
 """Renders one run, or two side by side, as a self-contained HTML page."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from html import escape
 from math import ceil

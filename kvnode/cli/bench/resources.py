@@ -3,8 +3,6 @@
 The nodes' metrics are read just before and after the load, so that reading them adds no latency.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

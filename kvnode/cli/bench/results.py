@@ -1,7 +1,5 @@
 """Collects and reports the measurements of a benchmark."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The measurements of one round of a run. Their spread tells a change from noise."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The measurements of each second of a benchmark, in which a stall or a failover is visible."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from math import ceil
 from typing import Any

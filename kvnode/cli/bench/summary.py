@@ -1,7 +1,5 @@
 """Reads the JSON document of a run, and derives the figures that reports and comparisons show."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence

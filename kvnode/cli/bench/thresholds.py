@@ -1,7 +1,5 @@
 """Parses thresholds such as ``p99<20ms``, and checks the document of a run against them."""
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Iterator, Mapping, Sequence

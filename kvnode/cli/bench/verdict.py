@@ -1,7 +1,5 @@
 """The type of a benchmark's conclusions."""
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 State = Literal["passed", "failed", "warning", "unknown"]

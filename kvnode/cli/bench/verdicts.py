@@ -1,7 +1,5 @@
 """Judges the document of a run. The text, the JSON, the report and the exit code show these verdicts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """A generator process of ``parallel``. Its standard input is the channel, and it exits when that closes."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

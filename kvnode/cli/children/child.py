@@ -1,7 +1,5 @@
 """Runs a command so that neither it nor its descendants outlive kvnode. See ``child_guard``."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import json

@@ -13,8 +13,6 @@ line:
     to kvnode     {"pid": N} or {"errno": N}; then the fields of ``ChildOutcome``
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

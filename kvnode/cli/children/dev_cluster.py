@@ -10,8 +10,6 @@ create and remove the file, and wake the supervisor, which acts on it. When a no
 writes its exit status into the file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import json

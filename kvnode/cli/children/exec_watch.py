@@ -1,7 +1,5 @@
 """``kvnode exec --watch``: restarts or signals a program when its configuration changes."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Callable, Mapping, Sequence

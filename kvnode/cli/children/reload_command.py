@@ -1,7 +1,5 @@
 """Runs the command of ``render --run`` after each change of the file, until it has succeeded."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from contextlib import suppress

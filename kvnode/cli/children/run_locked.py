@@ -1,7 +1,5 @@
 """Runs a program while holding a lock. It does not import typer, so that ``kvnode lock`` starts quickly."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

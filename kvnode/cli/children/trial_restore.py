@@ -1,7 +1,5 @@
 """Verifies an archive by restoring it into a temporary single-node cluster and comparing the keys."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """The commands that ``lock``, ``exec --watch``, ``kv watch`` and ``render`` run for the user."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Shows who uses an address before a command acts on it, because it may belong to a balancer or a proxy."""
 
-from __future__ import annotations
-
 from kvnode.cli.cluster.clients import (
     REQUIRES_KVNODE,
     address_table,

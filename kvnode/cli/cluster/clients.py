@@ -1,7 +1,5 @@
 """Requests and formats the clients of the whole cluster, as ``GET /usage/cluster`` reports them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any, Final

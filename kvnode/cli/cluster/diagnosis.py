@@ -1,7 +1,5 @@
 """Collects the state of a cluster without a leader's help."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from dataclasses import replace

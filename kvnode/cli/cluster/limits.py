@@ -1,7 +1,5 @@
 """Reads and writes the rate limits of single clients, for ``kvnode limit`` and ``kvnode status``."""
 
-from __future__ import annotations
-
 from typing import Any
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """Streams a node's log from ``/v1/agent/monitor``."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 
 from kvnode.client import KvnodeClient

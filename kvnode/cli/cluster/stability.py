@@ -1,7 +1,5 @@
 """Reads when the checks of services last changed, for ``kvnode health``."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple

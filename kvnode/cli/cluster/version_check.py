@@ -4,8 +4,6 @@ The Job provides a directory with the node's ``settings.json``, and with the fil
 arguments and variables of the node's container.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """``kvnode acl``: the group of the ACL commands, with ``bootstrap`` and ``set-agent-token``."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """``kvnode acl apply``: reads a file of ACL objects, and reports the changes that applying it makes."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

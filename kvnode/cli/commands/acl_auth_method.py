@@ -1,7 +1,5 @@
 """``kvnode acl auth-method``: manages auth methods."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from typing import Annotated

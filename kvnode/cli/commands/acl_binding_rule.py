@@ -1,7 +1,5 @@
 """``kvnode acl binding-rule``: manages the binding rules of auth methods."""
 
-from __future__ import annotations
-
 import json
 from typing import Annotated, cast
 

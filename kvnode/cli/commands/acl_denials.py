@@ -1,7 +1,5 @@
 """``kvnode acl denials``: lists the clients that lack a permission, and says whether the list is complete."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """``kvnode acl policy``: manages ACL policies."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """``kvnode acl role``: manages ACL roles."""
 
-from __future__ import annotations
-
 import typer
 
 from kvnode.cli.acl import grants, objects

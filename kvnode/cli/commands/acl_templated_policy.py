@@ -1,7 +1,5 @@
 """``kvnode acl templated-policy``: manages policy templates."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import typer

@@ -1,7 +1,5 @@
 """``kvnode acl token``: manages ACL tokens."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

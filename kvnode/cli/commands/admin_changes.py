@@ -1,7 +1,5 @@
 """``kvnode changes``: list who changed what, other than keys."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from datetime import datetime

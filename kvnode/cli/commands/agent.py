@@ -1,7 +1,5 @@
 """``kvnode agent``: runs one node."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """``kvnode kv apply``: applies a plan that ``kv import --out`` has saved."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Annotated, Final, NoReturn

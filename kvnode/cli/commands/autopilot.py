@@ -1,7 +1,5 @@
 """``kvnode operator autopilot``: member health and the automatic removal of dead servers."""
 
-from __future__ import annotations
-
 import json
 from typing import Annotated, cast
 

@@ -1,7 +1,5 @@
 """``kvnode bench`` measures the throughput and latency of a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shlex

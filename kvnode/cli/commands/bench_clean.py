@@ -1,7 +1,5 @@
 """``kvnode bench-clean`` removes the data that a killed benchmark left."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from base64 import b64decode

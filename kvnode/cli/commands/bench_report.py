@@ -1,7 +1,5 @@
 """``kvnode bench-report`` shows and compares saved benchmark runs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated
 

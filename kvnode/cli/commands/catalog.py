@@ -1,7 +1,5 @@
 """``kvnode catalog``: lists services, nodes and datacenters, in the layout of Consul's command line."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Any
 

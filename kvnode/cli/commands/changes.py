@@ -1,7 +1,5 @@
 """``kvnode kv history|purge|changes``: earlier values of keys, and a feed of changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from typing import Annotated, Any

@@ -4,8 +4,6 @@ Commands and options are embedded in the script, so completing them starts no pr
 key queries the cluster, with a timeout of one second.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import Annotated, Any, Final

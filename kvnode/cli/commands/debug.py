@@ -4,8 +4,6 @@ Only the routes in ``_ROUTES`` and the log are read, and none of them returns va
 that are secret. ``redact`` additionally removes credentials that a user's text may contain.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

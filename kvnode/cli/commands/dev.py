@@ -1,7 +1,5 @@
 """``kvnode dev``: runs a development cluster on this machine."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

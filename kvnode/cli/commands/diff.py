@@ -1,7 +1,5 @@
 """``kvnode kv diff``: compares two revisions of a key, or two sources of many keys."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Annotated
 

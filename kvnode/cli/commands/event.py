@@ -1,7 +1,5 @@
 """``kvnode event``: fires a user event."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -1,7 +1,5 @@
 """``kvnode kv grep``: searches the names and values of keys."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """``kvnode health``: shows the health of services and their instances."""
 
-from __future__ import annotations
-
 import dataclasses
 import time
 from collections import Counter

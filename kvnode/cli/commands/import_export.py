@@ -1,7 +1,5 @@
 """``kvnode kv export`` and ``import``: move keys to and from common configuration file formats."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set

@@ -1,7 +1,5 @@
 """``kvnode kubernetes``: commands for the Jobs of a Helm chart."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``kvnode kv``: read and write keys."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from typing import Annotated, Any

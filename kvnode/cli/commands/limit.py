@@ -1,7 +1,5 @@
 """``kvnode limit``: the request rates of single tokens and addresses."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

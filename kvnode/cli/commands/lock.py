@@ -1,7 +1,5 @@
 """``kvnode lock``: run a command while holding a lock."""
 
-from __future__ import annotations
-
 import math
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """``kvnode login`` and ``kvnode logout``: obtain and revoke a token with an auth method."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import tempfile

@@ -1,7 +1,5 @@
 """``kvnode migrate``: checks and finishes a migration from Consul."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Coroutine, Iterator
 from dataclasses import replace
 from functools import partial

@@ -2,8 +2,6 @@
 ``force-leave``.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

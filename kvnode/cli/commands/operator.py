@@ -1,7 +1,5 @@
 """``kvnode members`` and ``kvnode operator``: show and change the cluster's membership."""
 
-from __future__ import annotations
-
 import dataclasses
 from contextlib import suppress
 from typing import Annotated

@@ -1,7 +1,5 @@
 """``kvnode quota``: limits on the keys under a prefix."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Annotated, Final
 

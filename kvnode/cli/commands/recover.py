@@ -1,7 +1,5 @@
 """``kvnode operator recover``: continue with one node's data after the majority is lost."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import TYPE_CHECKING, Annotated, Final

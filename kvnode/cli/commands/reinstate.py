@@ -1,7 +1,5 @@
 """``kvnode operator reinstate``: take back a server's decision to yield to another cluster (RC-76)."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Annotated
 

@@ -1,7 +1,5 @@
 """``kvnode render``: generates a file from a template, keys and services."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

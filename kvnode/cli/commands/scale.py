@@ -1,7 +1,5 @@
 """Removes members one by one before a StatefulSet is scaled down, for ``kvnode operator scale``."""
 
-from __future__ import annotations
-
 import asyncio
 
 from kvnode.cli.output import print_message

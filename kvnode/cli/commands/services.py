@@ -1,7 +1,5 @@
 """``kvnode services`` and ``kvnode maint``: manage the services of the node that the command contacts."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from contextlib import suppress

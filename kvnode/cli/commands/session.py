@@ -1,7 +1,5 @@
 """``kvnode session``: lists and destroys sessions."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from typing import Annotated, Any

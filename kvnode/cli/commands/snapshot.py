@@ -1,7 +1,5 @@
 """``kvnode snapshot``: save, inspect and restore archives in Consul's format."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

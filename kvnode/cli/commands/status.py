@@ -1,7 +1,5 @@
 """``kvnode status``: shows the nodes and the problems of a cluster, once or as a live view."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

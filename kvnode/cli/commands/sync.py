@@ -1,7 +1,5 @@
 """``kvnode sync``: mirrors keys into a directory, one file per key."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``kvnode tls``: creates certificate authorities, certificates and peer secrets."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 

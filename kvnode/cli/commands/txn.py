@@ -1,7 +1,5 @@
 """``kvnode kv txn``: runs a transaction."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from base64 import b64decode

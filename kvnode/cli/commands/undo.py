@@ -1,7 +1,5 @@
 """``kvnode kv undo|rollback``: revert writes, or restore an earlier state."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """``kvnode operator upgrade``: progress of a rolling upgrade, and finalizing it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, cast
 

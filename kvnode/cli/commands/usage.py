@@ -1,7 +1,5 @@
 """``kvnode usage``: shows which prefixes, tokens and addresses use the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Annotated, Any, Final, Literal

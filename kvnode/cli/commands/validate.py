@@ -1,7 +1,5 @@
 """``kvnode validate``: checks configuration files without starting a node."""
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Annotated

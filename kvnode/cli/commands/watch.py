@@ -1,7 +1,5 @@
 """``kvnode kv watch`` and ``kvnode exec``: watch a key, and run a command with keys as its environment."""
 
-from __future__ import annotations
-
 import codecs
 import json
 import os

@@ -1,7 +1,5 @@
 """``kvnode kv log``: list the recent writes."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """Connects to a node with Consul's HTTP flags."""
 
-from __future__ import annotations
-
 import atexit
 import json
 import os

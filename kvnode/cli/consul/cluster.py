@@ -1,7 +1,5 @@
 """``consul members`` and ``consul operator``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final

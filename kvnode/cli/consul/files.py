@@ -1,7 +1,5 @@
 """``consul snapshot save``, ``snapshot restore`` and ``debug``."""
 
-from __future__ import annotations
-
 import io
 import json
 from contextlib import redirect_stdout

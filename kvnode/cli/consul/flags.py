@@ -1,7 +1,5 @@
 """Parses flags like Go's ``flag`` package: one or two dashes, and ``=`` before a Boolean's value."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """``consul kv``."""
 
-from __future__ import annotations
-
 import os
 import re
 from base64 import b64decode

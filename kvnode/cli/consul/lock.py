@@ -5,8 +5,6 @@ command's code. That still holds unless the line has a flag that only Consul has
 the exit code must not take a failed command for a successful one.
 """
 
-from __future__ import annotations
-
 import math
 import shutil
 from typing import Final

@@ -1,7 +1,5 @@
 """Finds and runs a command that was invoked as ``consul``."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from importlib import import_module

@@ -1,7 +1,5 @@
 """Runs kvnode's own commands, and lets them take the connection flags that only Consul has."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from importlib import import_module
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Writes output in Consul's layouts."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """``consul tls`` and ``consul keygen``."""
 
-from __future__ import annotations
-
 import secrets
 from base64 import b64encode
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """``consul watch``."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator, Sequence

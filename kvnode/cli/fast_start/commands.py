@@ -8,8 +8,6 @@ failed connection the full client takes over the request (``fallback.py``). Both
 and print the same, which a test checks.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

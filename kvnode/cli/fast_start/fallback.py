@@ -4,8 +4,6 @@ The client treats that attempt as its own. It decides which error to report and 
 retry, and it ensures that a write is applied at most once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -3,8 +3,6 @@
 The full client is slow to import, so it is used only for what a ``FastRequest`` cannot do.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64decode

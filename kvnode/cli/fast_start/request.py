@@ -1,7 +1,5 @@
 """Sends one request with the standard library's HTTP client, which imports much faster than aiohttp."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

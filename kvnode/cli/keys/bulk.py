@@ -1,7 +1,5 @@
 """Bulk reads and writes. Writes use one transaction if they fit, and concurrent batches otherwise."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple

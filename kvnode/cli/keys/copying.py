@@ -1,7 +1,5 @@
 """Copies and moves keys for ``kvnode kv cp`` and ``mv``, or previews that."""
 
-from __future__ import annotations
-
 import shlex
 from contextlib import suppress
 from typing import Final, Literal, NamedTuple

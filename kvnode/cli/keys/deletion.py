@@ -1,7 +1,5 @@
 """Deletes keys for ``kvnode kv delete``, including those that only a transaction can address."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final

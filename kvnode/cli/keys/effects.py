@@ -1,7 +1,5 @@
 """Finds out what a write changed, or would change."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Mapping
 from contextlib import suppress

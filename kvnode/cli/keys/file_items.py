@@ -1,7 +1,5 @@
 """Reads keys from the files, directories and inline data that a command's arguments name."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@
 values therefore get a patience diff. Like that of ``difflib``, it is correct but not always the shortest.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterator, Sequence

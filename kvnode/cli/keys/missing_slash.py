@@ -4,8 +4,6 @@ A prefix is literal, as in Consul. ``web`` therefore also selects its *neighbor*
 target it is joined with ``port`` to ``webport``. Both may be intended, so the user can insist.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Parses and formats points in the past: ``4711``, ``1h``, ``14:30``, ``2026-03-09 14:30``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Coroutine
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Stops an import that would mix a list with the items of the longer one that it replaces."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import partial

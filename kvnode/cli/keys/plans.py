@@ -1,7 +1,5 @@
 """Prints the differences between two sources, and applies them with reports of progress and effect."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Reads the sources of ``kv diff`` and ``kv import --from``: prefixes, files, archives and other clusters."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress

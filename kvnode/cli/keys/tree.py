@@ -1,7 +1,5 @@
 """Draws keys and their values as a tree."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from itertools import groupby

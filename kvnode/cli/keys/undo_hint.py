@@ -1,7 +1,5 @@
 """Builds the command that undoes a write. It imports little, so that ``fast_start`` can use it."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Compares the health checks of one instance or node."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """Compares the inventories of Consul and kvnode, subject by subject."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from enum import StrEnum
 from itertools import chain

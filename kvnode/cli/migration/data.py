@@ -4,8 +4,6 @@ Consul keeps expiring sessions and tokens while writes are blocked. kvnode does 
 the switch, so exactly those effects are disregarded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 

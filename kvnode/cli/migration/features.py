@@ -1,7 +1,5 @@
 """Finds the features that Consul uses and kvnode lacks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 

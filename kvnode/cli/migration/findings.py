@@ -1,7 +1,5 @@
 """The results of a comparison."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import NamedTuple
 

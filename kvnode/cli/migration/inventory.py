@@ -1,7 +1,5 @@
 """Everything that a migration must preserve, as one cluster reports it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Finds the counterparts of records whose IDs may differ between the clusters."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable
 

@@ -1,7 +1,5 @@
 """Finds the policies that name Consul's nodes, and so do not cover the node of the cluster's address."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Reads the inventory of a Consul or kvnode cluster, with GET requests only."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import suppress

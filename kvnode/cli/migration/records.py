@@ -1,7 +1,5 @@
 """Compares two JSON records field by field. A field that no list here names blocks the switch."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from fnmatch import fnmatchcase
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Compares the catalogs: every instance, whatever its health, and every node."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections import Counter, defaultdict

@@ -3,8 +3,6 @@
 A test requires every such declaration in ``config.settings`` to be in ``RULES`` or ``NOT_COMPARED``.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from ipaddress import ip_network

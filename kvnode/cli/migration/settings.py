@@ -1,7 +1,5 @@
 """Compares the settings of one Consul agent with those of the kvnode members that take its place."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any, Final

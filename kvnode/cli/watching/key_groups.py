@@ -1,7 +1,5 @@
 """Follows many single keys over few connections: by listing their folders, or else by polling them."""
 
-from __future__ import annotations
-
 import json
 import os.path
 import time

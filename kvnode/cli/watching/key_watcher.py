@@ -1,7 +1,5 @@
 """Reads keys and service instances, and waits for changes to them with blocking queries."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import resource

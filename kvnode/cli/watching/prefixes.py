@@ -6,8 +6,6 @@ never selects ``shop-prod/`` or ``shopping/``. Folder markers, the empty keys th
 omitted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvnode.cli.keys.missing_slash import is_in_other_folder

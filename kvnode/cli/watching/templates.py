@@ -1,7 +1,5 @@
 """Renders Jinja2 templates with keys and service instances."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import json

@@ -3,8 +3,6 @@
 All of it shares one event loop in one thread of the process, where no code of the application runs.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import atexit

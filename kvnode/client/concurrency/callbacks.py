@@ -1,7 +1,5 @@
 """Calls the application's callbacks, each of which may be a function or a coroutine function."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os

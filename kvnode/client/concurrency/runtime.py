@@ -1,7 +1,5 @@
 """The waits of the client's coroutines, which work under asyncio and in a blocking ``CancelScope``."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

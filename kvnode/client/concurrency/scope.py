@@ -4,8 +4,6 @@ The coroutine never waits for an event loop, but blocks in its ``CancelScope`` i
 are looked up in their modules at each call, because gevent may patch them at any time.
 """
 
-from __future__ import annotations
-
 import _thread
 import math
 import os

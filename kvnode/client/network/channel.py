@@ -4,8 +4,6 @@ TLS uses memory buffers, because a context cannot wrap sockets once gevent has p
 creation, as under ``gunicorn --preload``.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import socket

@@ -1,7 +1,5 @@
 """Sends requests with aiohttp, with its automatic retries, redirects and connection limit turned off."""
 
-from __future__ import annotations
-
 import math
 import socket
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Mapping

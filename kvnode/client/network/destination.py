@@ -1,7 +1,5 @@
 """Chooses a client's cluster and credentials, from its arguments and the environment."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import ClassVar, NamedTuple

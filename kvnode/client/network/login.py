@@ -5,8 +5,6 @@ The cluster exchanges that bearer token for an ACL token (docs/operations/acls/l
 again when half of the ACL token's lifetime has passed, or when the cluster no longer knows the token.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

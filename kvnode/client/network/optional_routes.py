@@ -1,7 +1,5 @@
 """Reads the routes outside ``/v1`` that an operation can do without."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any

@@ -4,8 +4,6 @@ It serves the synchronous client, the background work of both clients, and the c
 most of its time importing aiohttp.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import ssl

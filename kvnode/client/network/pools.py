@@ -1,6 +1,6 @@
 """The connection pools of one destination: one for each event loop of the application, and a plain one."""
 
-from __future__ import annotations
+from __future__ import annotations  # otherwise inspect.signature fails on the lazy imports
 
 import asyncio
 import sys

@@ -1,6 +1,6 @@
 """Sends requests to a cluster, with failover between nodes and retries where they are safe."""
 
-from __future__ import annotations
+from __future__ import annotations  # otherwise inspect.signature fails on the lazy imports
 
 import math
 import time

@@ -1,7 +1,5 @@
 """Resolves host names within the caller's timeout, which ``getaddrinfo`` itself would ignore."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import socket

@@ -4,8 +4,6 @@ A shorter timeout for each attempt would also abort requests that are merely slo
 overdue request is probed, and its requests are abandoned only if the probe times out too.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

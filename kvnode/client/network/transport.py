@@ -1,7 +1,5 @@
 """The interface between the client's logic and its two transports, ``connections`` and ``plain``."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterable, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager

@@ -1,7 +1,5 @@
 """Plans an undo or a rollback, and finds out where it would reach further than the mistake."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """A plan that is saved for review: its file, and the changes of the target that invalidate it."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Reads a prefix of a kvnode or Consul cluster as a ``Source``, and determines whether it is complete."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from typing import Any, Final

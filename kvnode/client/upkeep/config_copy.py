@@ -1,7 +1,5 @@
 """The last known good copy of a live configuration, on disk."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

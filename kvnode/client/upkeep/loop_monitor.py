@@ -1,7 +1,5 @@
 """Decides whether a lock or registration is still renewed for the event loop that started it."""
 
-from __future__ import annotations
-
 import math
 import time
 from contextlib import suppress

@@ -8,8 +8,6 @@ The file also holds the token that marks their registrations. It stays until the
 that the next process recognizes the registrations that were left behind.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Follows a resource with blocking queries."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Consul's JSON export format: an array of keys with their flags and base64-encoded values."""
 
-from __future__ import annotations
-
 import base64
 import json
 from binascii import a2b_base64

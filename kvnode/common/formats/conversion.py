@@ -1,7 +1,5 @@
 """Detects the format of a file, and reads and writes items in every supported format."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -5,8 +5,6 @@ backslash. python-dotenv is not used for reading, because it keeps the backslash
 ``'\\'``, and does not report which quotes a value had.
 """
 
-from __future__ import annotations
-
 import re
 from collections import ChainMap
 from collections.abc import Callable, Mapping, Sequence

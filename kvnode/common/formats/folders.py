@@ -4,8 +4,6 @@ Reading skips ``.git`` and names that begin with two dots, which Kubernetes volu
 use internally. Keys with such names therefore cannot be written.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import uuid

@@ -4,8 +4,6 @@ There is no standard. Without a dialect, ``;`` or ``#`` after whitespace starts 
 could mean two things causes a warning. The writer follows Python's configparser where it can.
 """
 
-from __future__ import annotations
-
 import configparser
 import re
 from collections.abc import Callable, Iterator, Sequence

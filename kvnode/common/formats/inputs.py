@@ -1,7 +1,5 @@
 """Reads and combines the inputs of an import, for the command line and the Python client."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import repeat

@@ -1,7 +1,5 @@
 """``Item``, the representation of a key that all file formats share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

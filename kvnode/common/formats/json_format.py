@@ -1,7 +1,5 @@
 """JSON, with the comments and trailing commas that ``appsettings.json`` and ``tsconfig.json`` allow."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

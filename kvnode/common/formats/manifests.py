@@ -1,7 +1,5 @@
 """Kubernetes ConfigMaps and Secrets, handwritten or from ``kubectl get -o yaml``."""
 
-from __future__ import annotations
-
 import base64
 import re
 from binascii import Error as Base64Error

@@ -3,8 +3,6 @@
 A key is addressed by a URL path, from which servers and proxies remove empty, ``.`` and ``..`` segments.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from urllib.parse import quote, unquote

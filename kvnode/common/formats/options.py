@@ -1,7 +1,5 @@
 """The choices that decide how an ambiguous file is read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Java's ``.properties`` files. Names are not split: ``spring.datasource.url`` is one key."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

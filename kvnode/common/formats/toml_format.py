@@ -1,7 +1,5 @@
 """TOML, which has neither null nor binary values."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvnode.common.formats.trees import Tree

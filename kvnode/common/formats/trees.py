@@ -4,8 +4,6 @@ Keys alone cannot tell a list from a mapping with the names 0 and 1, or ``a/b: x
 rarer reading is recorded as a *shape* in the key's flags. Ordinary keys have no flags.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """YAML. Scalars are read as text, and written so that YAML 1.1 and 1.2 parsers agree on them."""
 
-from __future__ import annotations
-
 import re
 from itertools import islice
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Escapes JSON the way Go's encoder does."""
 
-from __future__ import annotations
-
 import re
 
 _ESCAPES = {

@@ -4,8 +4,6 @@ Field names are case-insensitive, unknown fields are ignored, ``null`` means the
 after the document is ignored. Error messages are close to Go's.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -4,8 +4,6 @@ Consul's clients rely on the behavior of Go's standard library, so its grammar a
 reproduced here.
 """
 
-from __future__ import annotations
-
 import re
 
 from kvnode.common.gocompat.go_json import UINT64_MAX

@@ -4,8 +4,6 @@ RE2 matches in time proportional to the length of the text times the size of the
 pattern can compile to a large program. ``PatternBudget`` therefore limits the patterns of each request.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The scopes of Consul Enterprise: namespaces and partitions. kvnode has one scope, so it merges them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

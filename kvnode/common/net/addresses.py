@@ -1,7 +1,5 @@
 """Parses and formats ``host:port`` addresses. Names are never resolved here."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from functools import lru_cache

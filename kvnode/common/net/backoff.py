@@ -1,7 +1,5 @@
 """Exponential backoff for retries."""
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

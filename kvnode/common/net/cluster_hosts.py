@@ -1,7 +1,5 @@
 """Tells requests to the cluster from requests to this node, by their ``Host`` header (decision 0018)."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import socket

@@ -5,8 +5,6 @@ other. The new ID is the old one with a random suffix. Every handshake carries t
 any two nodes know whether one's cluster was recovered from the other's.
 """
 
-from __future__ import annotations
-
 import secrets
 from typing import Final
 

@@ -14,8 +14,6 @@ A message may quote a client's key, value or name, which must not decide anythin
 emptied first, and patterns match from the start unless Consul is known to put other words before them.
 """
 
-from __future__ import annotations
-
 import errno
 import re
 from collections.abc import Iterable, Mapping

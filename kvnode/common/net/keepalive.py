@@ -1,7 +1,5 @@
 """TCP keepalive options for peer and client connections."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from typing import Final

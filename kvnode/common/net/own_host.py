@@ -1,7 +1,5 @@
 """Tells the addresses that lead to this machine, or to its link, from all others."""
 
-from __future__ import annotations
-
 import socket
 from ipaddress import IPv4Address, IPv6Address, ip_address
 

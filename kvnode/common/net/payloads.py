@@ -1,7 +1,5 @@
 """Parses decoded msgpack or JSON from another process by a type hint; ``replica.methods`` lists the types."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import NoneType
 from typing import Any, Final, NamedTuple

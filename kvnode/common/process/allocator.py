@@ -9,8 +9,6 @@ All threads share one arena. ``malloc_trim`` skips the free end of any other are
 own would keep up to 16 MiB after its largest job.
 """
 
-from __future__ import annotations
-
 import ctypes
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Information about how this installation was built."""
 
-from __future__ import annotations
-
 import sys
 from functools import cache
 from importlib.machinery import EXTENSION_SUFFIXES

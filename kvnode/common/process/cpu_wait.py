@@ -1,7 +1,5 @@
 """Reads how long a thread had work but no core, because of other programs or a CPU limit."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

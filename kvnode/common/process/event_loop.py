@@ -1,7 +1,5 @@
 """Selects the event loop implementation, and makes each of them handle signals alike."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Callable

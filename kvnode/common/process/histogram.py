@@ -1,7 +1,5 @@
 """A histogram of durations that is cheap enough for the request path. ``http.metrics`` exports it."""
 
-from __future__ import annotations
-
 from typing import Final, final
 
 LATENCY_BUCKETS_S: Final[tuple[float, ...]] = (

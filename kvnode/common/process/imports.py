@@ -1,7 +1,5 @@
 """Shortens the imports at the start of a process, which take most of its startup time."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Iterator

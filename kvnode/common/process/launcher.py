@@ -1,7 +1,5 @@
 """Starts a node as a child process that does not outlive its parent."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

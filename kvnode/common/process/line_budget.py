@@ -1,7 +1,5 @@
 """Limits the log lines of one event per period, so that a noisy subject cannot displace the others."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable
 from typing import Any, Final

@@ -7,8 +7,6 @@ An event has a constant name in the past tense (``node_started``) and fields (``
 lines but does not stop the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

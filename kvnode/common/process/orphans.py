@@ -1,7 +1,5 @@
 """Reaps the orphans that the node inherits as process 1 of a container. Each zombie occupies a process ID."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Summarizes a log event that repeats for as long as a condition lasts."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import Final

@@ -7,8 +7,6 @@ delivers only handled signals to it (pid_namespaces(7)). The signal mask and pen
 exec (execve(2)).
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Reports the node's state to systemd, for units with ``Type=notify`` (sd_notify(3))."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -1,7 +1,5 @@
 """One timer for many deadlines, which lets periodic work sleep until it is due."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from math import inf

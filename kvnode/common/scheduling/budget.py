@@ -5,8 +5,6 @@ same moment, the first check of any of them in that iteration, so they overlap i
 Work that starts late in an iteration gets only a small part of its budget.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -4,8 +4,6 @@ These budgets overlap instead of adding up; see ``scheduling.budget``. A budget 
 steps, so the last step may overrun it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 STORE_S: Final = 0.004

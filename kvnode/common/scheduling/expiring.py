@@ -1,7 +1,5 @@
 """A bounded map whose entries expire."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 

@@ -4,8 +4,6 @@ Work that does not fit waits. One client holds at most half of the budget, and t
 the least goes first. While work waits, a reservation whose client has stalled is evicted.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator

@@ -1,7 +1,5 @@
 """A queue whose groups of items take turns."""
 
-from __future__ import annotations
-
 from collections import deque
 
 

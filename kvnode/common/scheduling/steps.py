@@ -4,8 +4,6 @@ An operation whose cost grows with the data is written as a generator that yield
 The caller may pause at any yield to let other work run. The result does not depend on where it pauses.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Generator
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Starts and cancels asyncio tasks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Collection, Coroutine
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A queue that is fair both to groups and to their items."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from kvnode.common.scheduling.round_robin import RoundRobin

@@ -4,8 +4,6 @@ Windows editors add a byte-order mark or write UTF-16. Environment files and man
 line endings around a value. None of these are part of the value.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Final

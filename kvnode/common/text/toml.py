@@ -3,8 +3,6 @@
 In ``tomllib``, the cost of a dotted key is quadratic in its length, and each of its parts takes a kilobyte.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections.abc import Callable

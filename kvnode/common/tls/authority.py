@@ -5,8 +5,6 @@ are ECDSA P-256, because a handshake costs a tenth as much as with RSA. Files ar
 and key files are readable only by their owner.
 """
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import os

@@ -1,7 +1,5 @@
 """Builds ``ssl`` contexts from certificate files and validates them with an in-memory handshake."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 from dataclasses import dataclass

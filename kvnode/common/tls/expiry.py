@@ -1,7 +1,5 @@
 """Decides when a node's certificate needs attention, for the log, ``status`` and ``validate``."""
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

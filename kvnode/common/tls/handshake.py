@@ -1,7 +1,5 @@
 """Waits for the TLS handshake of an incoming or an outgoing connection."""
 
-from __future__ import annotations
-
 import asyncio
 
 from kvnode.common.tls.transport import TlsTransport

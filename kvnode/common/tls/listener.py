@@ -5,8 +5,6 @@ listener peeks at the first byte of each connection to tell TLS from plaintext, 
 connection in a ``TlsTransport`` with the current context.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """Matches host names against certificates, following the commonly used parts of RFC 6125."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Mapping
 from typing import Any

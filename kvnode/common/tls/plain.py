@@ -1,7 +1,5 @@
 """A listener for ports without TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ tools rename a new file over the old one, editors write in place, and NFS sends 
 costs one ``stat`` per file. It follows links, so a swapped link counts as a change.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from operator import attrgetter

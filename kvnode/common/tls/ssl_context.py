@@ -9,8 +9,6 @@ kvnode accepts the certificates that Go programs (kubectl, Consul, Prometheus) a
 The chain, validity dates and host names are always verified.
 """
 
-from __future__ import annotations
-
 import ssl
 from typing import Final
 

@@ -5,8 +5,6 @@ client half-closes and drops later writes. A client that sends a request, half-c
 would get no response. It also retains the memory of its largest backlog until the connection closes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Builds the components of one node, starts them in order and stops them in reverse."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

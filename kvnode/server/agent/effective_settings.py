@@ -1,7 +1,5 @@
 """Describes the settings in effect on this node, for ``GET /settings``."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Final

@@ -4,8 +4,6 @@ The exit code is 0 after a graceful shutdown, 1 if the node could not start or h
 (``errors.MustStop``), and 2 for invalid settings.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

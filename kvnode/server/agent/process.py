@@ -1,7 +1,5 @@
 """Handles the signals and the fatal errors of the node's process."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Reports a node that runs on its earlier settings, certificate or secret, and might not start again."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """Reloads a running node's settings, on SIGHUP or through the HTTP API."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Derives runtime values from the settings: addresses, peer discovery, and limits that fit the volume."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

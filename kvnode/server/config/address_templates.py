@@ -4,8 +4,6 @@ Manifests use them where the address is known only at startup. The common functi
 supported, for the first IPv4 address of each interface.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Callable

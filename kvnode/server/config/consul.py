@@ -5,8 +5,6 @@ settings are checked by ``kvnode.server.config.protections``. The rest are ignor
 difference, and otherwise with a notice.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 SILENT_SWITCHES = frozenset({"disable-host-node-id", "rejoin"})

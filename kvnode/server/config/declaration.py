@@ -1,7 +1,5 @@
 """The ``setting`` function, which declares a field of ``Config``, and the metadata that it records."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any, Literal, NamedTuple
 

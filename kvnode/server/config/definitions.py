@@ -4,8 +4,6 @@ They are not settings. This module only collects them, and ``kvnode.server.agent
 registers them.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, Literal, NamedTuple
 
 KINDS_BY_KEY: Final[dict[str, Literal["service", "check"]]] = {

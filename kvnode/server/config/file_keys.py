@@ -1,7 +1,5 @@
 """Maps the keys of a configuration file, in kvnode's or Consul's spelling, to settings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds and parses configuration files (TOML, JSON, HCL) as Consul does. ``file_keys`` interprets them."""
 
-from __future__ import annotations
-
 import json
 import stat
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The flag list of ``kvnode agent --help``."""
 
-from __future__ import annotations
-
 import textwrap
 from itertools import groupby
 

@@ -1,7 +1,5 @@
 """Reads settings from the command line, in kvnode's spelling and in Consul's."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Iterator, Sequence
 

@@ -13,8 +13,6 @@ The language is small and frozen:
     EOF
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Finds the IP addresses of this machine."""
 
-from __future__ import annotations
-
 import fcntl
 import socket
 import struct

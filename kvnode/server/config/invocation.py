@@ -1,7 +1,5 @@
 """Decides whether a node stands in for Consul, and supplies the defaults of Consul's container image."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path

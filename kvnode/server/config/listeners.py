@@ -1,7 +1,5 @@
 """The ports on which a node serves its HTTP API."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from kvnode.server.config.settings import Config

@@ -1,7 +1,5 @@
 """Loads the settings from flags, environment variables and files, and validates them together."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence

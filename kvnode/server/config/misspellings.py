@@ -4,8 +4,6 @@ An unknown name is an error only if it resembles a protection *and* the final se
 ``acls.enabled = true`` therefore stops a node without ACLs, whereas ``KVNODE_TLS_DIR`` stops none.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Collects the warnings and errors of a configuration, so that all of them are reported together."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple

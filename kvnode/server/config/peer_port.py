@@ -4,8 +4,6 @@ A peer receives all data and is trusted with every write, so an open peer port b
 certificates. ``agent.startup.private_node`` completes the decision with the stored membership.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from kvnode.common.net.addresses import parse_address

@@ -6,8 +6,6 @@ would be wider than configured, the node does not start. Otherwise it logs a war
 the same rule to unknown keys.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple

@@ -5,8 +5,6 @@ variable (``KVNODE_HTTP_PORT``) are derived from it, and so is the unit: a name 
 ``_ms`` or ``_s``, followed by ``_max`` for a limit. A rate (``_per_s``) has no unit.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Validates string settings by their format: path, host, address and so on. See ``Setting.form``."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

@@ -1,7 +1,5 @@
 """Converts raw values to a setting's type, and validates their unit and range."""
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import suppress

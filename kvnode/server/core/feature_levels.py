@@ -28,8 +28,6 @@ Nothing else is needed. Until the level is in effect, every node rejects the req
 ``LevelTooLow``, which names the outdated members.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, get_args, get_type_hints
 

@@ -6,8 +6,6 @@ how an old entry is applied, or which fields a record omits.
 
 # ruff: noqa: PIE796  # ``Feature.__new__`` gives each member its own value
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final
 

@@ -5,8 +5,6 @@ forever and its receiver would never catch up. A receive limit may be raised at 
 only once no node with the old limit can be in the cluster.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 FRAME_BYTES_MAX: Final = 8 * 1024 * 1024 + 64 * 1024

@@ -6,8 +6,6 @@ called only from the event-loop thread. An implementation never calls back into 
 call from the replica: callbacks always run in a later event-loop iteration.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """In these tests, ``3a`` stands for source a's archive of day 3, and ``3`` for an anonymous one."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """``kvnode snapshot`` against rclone's S3 server on loopback, which verifies every signature."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

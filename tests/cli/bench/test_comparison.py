@@ -1,7 +1,5 @@
 """A comparison finds a planted slowdown, and does not report noise."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The report names each planted limit, and blames nothing else. The figures are from real runs."""
 
-from __future__ import annotations
-
 import pytest
 from yarl import URL
 

@@ -1,7 +1,5 @@
 """The load generator classifies every outcome correctly and detects lost writes."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Several generator processes give one report, verify like one, and do not outlive the command."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

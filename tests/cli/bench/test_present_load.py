@@ -1,7 +1,5 @@
 """The present load and its mix follow from the cluster's report of usage."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.cli.bench.plan import Operation

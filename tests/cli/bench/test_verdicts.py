@@ -1,7 +1,5 @@
 """Each verdict fails on a planted fault, and passes on a sound store."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """``Child``: which descendants of a command are terminated, and when."""
 
-from __future__ import annotations
-
 import os
 import resource
 import signal

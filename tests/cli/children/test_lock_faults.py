@@ -1,7 +1,5 @@
 """``kvnode lock`` as a real process, while nodes freeze and sessions end."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

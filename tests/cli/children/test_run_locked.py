@@ -1,7 +1,5 @@
 """``kvnode lock``: signals that arrive while the command is starting."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

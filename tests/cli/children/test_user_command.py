@@ -1,7 +1,5 @@
 """``kvnode lock``, ``exec``, ``sync``, ``render`` and ``kv watch`` as real processes."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

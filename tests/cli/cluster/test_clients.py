@@ -1,7 +1,5 @@
 """One address shows the clients of every member, and a command asks before it acts on an address."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

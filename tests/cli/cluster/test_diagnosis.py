@@ -1,7 +1,5 @@
 """The problems that ``kvnode status`` finds, and its figures."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from typing import Any

@@ -1,7 +1,5 @@
 """``kvnode acl``, with Consul's spellings. The expected layouts are those of Consul's command."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``kvnode acl apply`` with the Helm chart's ACL file, and the permissions that result."""
 
-from __future__ import annotations
-
 import json
 import re
 import urllib.error

@@ -1,7 +1,5 @@
 """The commands that keep an operator from locking clients or administrators out."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import re

@@ -1,7 +1,5 @@
 """``kvnode changes`` names the author, shows the difference, and puts a policy back."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """``kvnode agent`` as a process: startup, startup errors and shutdown."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

@@ -1,7 +1,5 @@
 """A saved plan is applied as it was reviewed, or not at all."""
 
-from __future__ import annotations
-
 import json
 import re
 import stat

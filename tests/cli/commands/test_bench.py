@@ -1,7 +1,5 @@
 """``kvnode bench`` against a node."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

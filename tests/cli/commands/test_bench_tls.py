@@ -1,7 +1,5 @@
 """``kvnode bench`` reports wrong TLS options immediately, but waits for a cluster that is starting."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """``kvnode kv history|rollback|changes`` and ``get --as-of`` against a running node."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

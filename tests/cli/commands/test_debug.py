@@ -1,7 +1,5 @@
 """``kvnode debug``."""
 
-from __future__ import annotations
-
 import base64
 import tarfile
 import threading

@@ -1,7 +1,5 @@
 """``kvnode dev``: starting, stopping and restarting a local cluster."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import json

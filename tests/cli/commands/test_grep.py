@@ -1,7 +1,5 @@
 """``kvnode kv grep`` against a running node."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """``kvnode kv export``, ``kv import``, ``sync``, ``operator autopilot``, and the variables of ``exec``."""
 
-from __future__ import annotations
-
 import base64
 import json
 from pathlib import Path

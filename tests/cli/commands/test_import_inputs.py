@@ -1,7 +1,5 @@
 """Several inputs of ``kvnode kv import`` combine without a wrong result, and large ones are rejected."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

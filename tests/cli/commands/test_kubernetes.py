@@ -1,7 +1,5 @@
 """``kvnode kubernetes scale-down``: when it blocks a Helm upgrade and when it does nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """``kvnode kv``, ``members`` and ``operator`` against a running node."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

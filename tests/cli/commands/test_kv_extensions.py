@@ -1,7 +1,5 @@
 """The ``kvnode kv`` features that Consul lacks: TTLs, counters, copies and pagination."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

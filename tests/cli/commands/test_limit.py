@@ -1,7 +1,5 @@
 """``kvnode limit``, and the limits in ``kvnode status``."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """``kvnode login`` and ``logout``, with an auth method and a binding rule from the command line."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

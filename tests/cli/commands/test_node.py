@@ -1,7 +1,5 @@
 """The commands for one node, and ``kvnode event``."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``kvnode render``: files from templates."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

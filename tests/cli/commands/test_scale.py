@@ -1,7 +1,5 @@
 """``kvnode operator scale``: which members are removed, in which order, and when it gives up."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """``kvnode services``, ``maint``, ``catalog`` and ``health``."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """``kvnode session``."""
 
-from __future__ import annotations
-
 import json
 import re
 from concurrent.futures import ThreadPoolExecutor

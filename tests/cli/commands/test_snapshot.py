@@ -1,7 +1,5 @@
 """``kvnode snapshot`` against a running node: files, exit codes and output."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import stat

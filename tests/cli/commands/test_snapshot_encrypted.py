@@ -1,7 +1,5 @@
 """Every command that writes or reads an archive, with encrypted ones."""
 
-from __future__ import annotations
-
 import json
 import os
 import stat

@@ -1,7 +1,5 @@
 """``kvnode tls``, and the TLS options of the client commands."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import stat

@@ -1,7 +1,5 @@
 """``kvnode kv txn`` and ``kvnode kv get --recurse``."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

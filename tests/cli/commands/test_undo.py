@@ -1,7 +1,5 @@
 """``kvnode kv log|undo|rollback``, and the sources of ``diff``, ``import`` and ``export``."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -1,7 +1,5 @@
 """A mistake can be found, and its remedy reaches no further than the mistake."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

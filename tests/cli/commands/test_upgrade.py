@@ -1,7 +1,5 @@
 """``kvnode operator upgrade`` and the versions that ``kvnode members`` shows."""
 
-from __future__ import annotations
-
 import json
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from threading import Thread

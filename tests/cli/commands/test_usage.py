@@ -1,7 +1,5 @@
 """``kvnode usage`` and ``kvnode quota``."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """``kvnode validate``."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests the name ``consul`` where it does not follow Consul. ``test_consul_link.py`` compares the rest."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable
 from pathlib import Path

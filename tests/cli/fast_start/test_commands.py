@@ -1,7 +1,5 @@
 """The fast-start commands behave and print exactly like the typer commands, including on errors."""
 
-from __future__ import annotations
-
 import re
 import socket
 import subprocess

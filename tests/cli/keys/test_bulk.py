@@ -1,7 +1,5 @@
 """An import that exceeds one transaction is written in batches, with the outcome of single writes."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """``kvnode kv delete``: counts, dry runs, confirmation, and keys that a URL cannot address."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Commands report what they changed, and dry runs what they would change."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 

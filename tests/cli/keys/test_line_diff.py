@@ -1,7 +1,5 @@
 """The diff of long values."""
 
-from __future__ import annotations
-
 import random
 from difflib import unified_diff
 

@@ -1,7 +1,5 @@
 """The rules of ``migrate check``. tests/suites/migration runs the command with a real Consul."""
 
-from __future__ import annotations
-
 import json
 import sys
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Many single keys are watched over few connections."""
 
-from __future__ import annotations
-
 import resource
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, asynccontextmanager

@@ -1,7 +1,5 @@
 """``exec``, ``sync``, ``render`` and ``kv export`` select the same keys for a prefix."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from types import SimpleNamespace

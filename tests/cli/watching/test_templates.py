@@ -1,7 +1,5 @@
 """The functions and the Jinja2 features of templates."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from contextlib import aclosing

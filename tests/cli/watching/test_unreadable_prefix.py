@@ -1,7 +1,5 @@
 """Commands fail, and watchers keep their state, when the token may read nothing under the prefix."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """The threads in which the client works in the background."""
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import math

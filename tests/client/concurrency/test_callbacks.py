@@ -1,7 +1,5 @@
 """Coroutine functions as callbacks, and under the synchronous client's decorators."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

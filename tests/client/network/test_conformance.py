@@ -1,7 +1,5 @@
 """Both transports and both clients behave alike, against servers with scripted responses."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import io

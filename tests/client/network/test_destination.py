@@ -1,7 +1,5 @@
 """``CONSUL_HTTP_ADDR`` counts only if it names kvnode, whichever other servers run."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack, nullcontext
 
 import pytest

@@ -1,7 +1,5 @@
 """Login through an auth method, against a node with ACLs."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Login at a node that is slow or sends a malformed response."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

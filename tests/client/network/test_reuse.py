@@ -1,7 +1,5 @@
 """Failures on the connections that the command line keeps open."""
 
-from __future__ import annotations
-
 import pytest
 from aiohttp import web
 

@@ -1,7 +1,5 @@
 """A frozen node is abandoned before the timeout, and a slow one is not."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable

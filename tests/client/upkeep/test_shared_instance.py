@@ -1,7 +1,5 @@
 """The lock file of workers that register the same service instance."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

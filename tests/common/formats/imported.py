@@ -1,7 +1,5 @@
 """Reads the keys and values that an import produces."""
 
-from __future__ import annotations
-
 from kvnode.common.formats import Item
 
 

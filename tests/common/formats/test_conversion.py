@@ -1,7 +1,5 @@
 """Every file format, encoding and line ending yields the same keys."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

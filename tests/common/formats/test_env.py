@@ -1,7 +1,5 @@
 """``.env`` files: references on import, and exports as python-dotenv and a shell read them."""
 
-from __future__ import annotations
-
 import io
 import subprocess
 

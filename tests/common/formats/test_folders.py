@@ -1,7 +1,5 @@
 """Importing keys from a directory, and exporting them to one."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``.ini`` files give the values that their authors meant, and exports suit configparser."""
 
-from __future__ import annotations
-
 import configparser
 
 import pytest

@@ -1,7 +1,5 @@
 """A small file cannot expand to an amount of memory or work that is out of proportion."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

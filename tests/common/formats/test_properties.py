@@ -1,7 +1,5 @@
 """``.properties`` files are read as Java and Spring read them."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.common.formats import FileFormat, Item, read, write

@@ -1,7 +1,5 @@
 """JSON, YAML and TOML documents keep their structure, as independent parsers read it."""
 
-from __future__ import annotations
-
 import json
 import tomllib
 

@@ -1,7 +1,5 @@
 """Decoding of request bodies: surrogates, huge numbers, depth and size."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.common import limits

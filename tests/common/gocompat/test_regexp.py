@@ -1,7 +1,5 @@
 """The limits on regular expressions in requests."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.common.gocompat.regexp import PatternBudget, parse_pattern

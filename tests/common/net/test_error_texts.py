@@ -1,7 +1,5 @@
 """Reasons are derived from the messages of Consul and of kvnode, but not from their quotations."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode import errors

@@ -1,7 +1,5 @@
 """Freed memory returns to the system."""
 
-from __future__ import annotations
-
 from tests.support.memory import measure_in_process, needs_glibc
 
 pytestmark = needs_glibc

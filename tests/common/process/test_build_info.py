@@ -1,7 +1,5 @@
 """Detection of a compiled installation."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.common.process import build_info

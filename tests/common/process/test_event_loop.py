@@ -1,7 +1,5 @@
 """uvloop is preferred, but optional."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """The limits on the lines of one event."""
 
-from __future__ import annotations
-
 from kvnode.common.process.line_budget import (
     LINES_MAX,
     SHARED_LINES_MAX,

@@ -1,7 +1,5 @@
 """Log output, and clients that follow the log at their own level without affecting it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

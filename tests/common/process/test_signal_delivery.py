@@ -1,7 +1,5 @@
 """A signal reaches its callback even if the loop's wakeup socket cannot carry it."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 

@@ -1,7 +1,5 @@
 """The messages of sd_notify(3). ``tests/suites/deployment/test_systemd.py`` runs the unit under systemd."""
 
-from __future__ import annotations
-
 import os
 import socket
 

@@ -1,7 +1,5 @@
 """Time budgets and the work queue."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The order in which the groups of a ``RoundRobin`` take turns. An item's first letter is its group."""
 
-from __future__ import annotations
-
 from kvnode.common.scheduling.round_robin import RoundRobin
 
 

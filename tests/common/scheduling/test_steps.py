@@ -1,7 +1,5 @@
 """The two functions that run one slice of work."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

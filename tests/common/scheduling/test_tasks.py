@@ -1,7 +1,5 @@
 """The failure of a background task is reported when it happens."""
 
-from __future__ import annotations
-
 import asyncio
 
 from kvnode.server.agent.tasks.background import background

@@ -1,7 +1,5 @@
 """The order in which ``Turns`` serves groups and their items."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Fixtures that generate certificates and let tests replace their files."""
 
-from __future__ import annotations
-
 from tests.support.certificates import files
 
 __all__ = ["files"]

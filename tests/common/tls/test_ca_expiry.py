@@ -1,7 +1,5 @@
 """The expiry of the CA is that of the chain that vouches for the node's certificate."""
 
-from __future__ import annotations
-
 import datetime
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Warnings about the dates of a certificate and its CA."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.common.tls.contexts import LeafCertificate

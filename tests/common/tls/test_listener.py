@@ -1,7 +1,5 @@
 """``*`` listens on IPv6 and IPv4, as dual-stack pods require, or on IPv4 alone if the host has no IPv6."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

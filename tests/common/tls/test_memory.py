@@ -1,7 +1,5 @@
 """An idle TLS connection does not retain the memory of its largest message."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.memory import measure_in_process, needs_glibc

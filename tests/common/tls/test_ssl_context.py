@@ -1,7 +1,5 @@
 """Every part of kvnode accepts the certificates that Go programs accept, on every Python version."""
 
-from __future__ import annotations
-
 import shutil
 import ssl
 import subprocess

@@ -1,7 +1,5 @@
 """Server-side TLS on asyncio and uvloop: half-close works, and no data is truncated."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable

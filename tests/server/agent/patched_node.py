@@ -3,8 +3,6 @@
 Usage: ``python -m tests.server.agent.patched_node <patch>,… agent …``
 """
 
-from __future__ import annotations
-
 import fcntl
 import sys
 from unittest import mock

@@ -1,7 +1,5 @@
 """Warnings about an open peer port and about members with weaker ACL settings."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

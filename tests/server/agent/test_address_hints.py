@@ -1,7 +1,5 @@
 """The peers' last addresses survive a restart, and a corrupt file is ignored."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

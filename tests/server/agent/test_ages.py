@@ -1,7 +1,5 @@
 """The ages of locks and of checks' statuses are true lower bounds, or are withheld."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

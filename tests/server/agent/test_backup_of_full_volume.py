@@ -3,8 +3,6 @@
 The nodes are real processes, each on a small file system.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Some nodes never bootstrap a cluster, regardless of their settings (RC-55, decision 0006)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

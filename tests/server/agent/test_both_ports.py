@@ -1,7 +1,5 @@
 """Real nodes that serve HTTP on ``http_port`` and HTTPS on ``tls_port``."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import socket

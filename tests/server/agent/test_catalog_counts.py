@@ -1,7 +1,5 @@
 """The catalog is counted in the background, so that a scrape does not read it."""
 
-from __future__ import annotations
-
 import json
 
 from kvnode.server.agent.tasks.catalog_counts import CatalogCounter

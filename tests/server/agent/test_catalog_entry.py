@@ -1,7 +1,5 @@
 """A node keeps its configured metadata in the catalog."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """Commit times are estimated within known bounds, or withheld."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import NoLeader

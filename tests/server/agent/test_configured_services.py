@@ -1,7 +1,5 @@
 """Services and checks of configuration files are registered, changed and removed with their files."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 Peer secrets stand in for network rules: a node reaches only those that accept its first secret.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A running node restores the small files in which its components record their state."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 

@@ -1,7 +1,5 @@
 """``kvnode status`` fails if a start could not open a node's directory, and deleted files are restored."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """``kvnode operator recover`` on the data directories of released versions, also across crashes."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Clients cannot exhaust the file descriptors that a node needs (RC-8, RC-67)."""
 
-from __future__ import annotations
-
 import resource
 import socket
 import ssl

@@ -3,8 +3,6 @@
 The nodes are real processes on loopback, each with its own small file system.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """An agent or a new server takes the voters' ACL restrictions, follows their changes, and keeps them."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The leader labels its own pod."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Event-loop stalls are counted and logged by cause."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import multiprocessing

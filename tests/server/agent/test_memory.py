@@ -1,7 +1,5 @@
 """A restarted node does not need more memory than a new one."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

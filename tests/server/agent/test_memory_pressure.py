@@ -1,7 +1,5 @@
 """The cache of recent keys gives way when memory is short, and only then."""
 
-from __future__ import annotations
-
 import resource
 from types import SimpleNamespace
 

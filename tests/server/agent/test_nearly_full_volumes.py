@@ -1,7 +1,5 @@
 """Real nodes whose data takes more than half of their volumes (RC-51, RC-70, RC-82)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A node without a leader stays ready for stale reads only if the whole cluster lacks a quorum."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Another host can join a node only if its settings or its members call for that."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Signal handling of a node's process."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """The conditions of a node whose changed files are unusable, and what they must leave alone."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

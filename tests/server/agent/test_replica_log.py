@@ -1,7 +1,5 @@
 """An outage and a pending bootstrap each produce a few readable lines."""
 
-from __future__ import annotations
-
 from structlog.testing import capture_logs
 
 from kvnode.server.agent.tasks.replica_log import ReplicaLog

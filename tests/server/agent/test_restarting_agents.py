@@ -1,7 +1,5 @@
 """A real agent leaves, dies and returns, as under the service managers of Consul's users."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

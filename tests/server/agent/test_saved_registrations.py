@@ -1,7 +1,5 @@
 """A node restores its registrations after a removal, and at no other time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

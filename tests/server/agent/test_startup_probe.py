@@ -1,7 +1,5 @@
 """Probes are served while a node opens its data."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import socket

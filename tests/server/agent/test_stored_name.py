@@ -1,7 +1,5 @@
 """A node without a configured name takes the stored one, unless that member runs elsewhere."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A real server with less space than the others costs applications nothing, and heals by itself (RC-70)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """After a full volume has stopped a process, its replacement waits for space (RC-8, RC-70)."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Consul's address templates, on a machine with made-up interfaces."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import SettingError

@@ -1,7 +1,5 @@
 """Configuration files in every format and encoding, including unmodified Consul files."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

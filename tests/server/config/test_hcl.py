@@ -1,7 +1,5 @@
 """The HCL parser accepts and rejects the same documents as Consul's."""
 
-from __future__ import annotations
-
 import cProfile
 import pstats
 import subprocess

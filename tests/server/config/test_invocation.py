@@ -1,7 +1,5 @@
 """The defaults that depend on how the node was invoked."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """``tls_port`` and Consul's ``ports.https`` open a second port, to which Consul's protections apply."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.config import LoadedConfig, SettingError, load

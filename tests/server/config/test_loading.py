@@ -1,7 +1,5 @@
 """Loading settings from flags, variables and files, in kvnode's and Consul's spelling."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

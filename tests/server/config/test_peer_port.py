@@ -1,7 +1,5 @@
 """The peer port stays on loopback, or does not bypass ACLs and client certificates."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.embedded import Node

@@ -1,7 +1,5 @@
 """A setting without effect stops the node if access would be wider than configured, and otherwise warns."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

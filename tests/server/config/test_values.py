@@ -1,7 +1,5 @@
 """Parsing and validating the values of settings."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``benchmarks/download.sh`` with stand-ins for apt and dpkg."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

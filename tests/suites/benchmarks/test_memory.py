@@ -1,7 +1,5 @@
 """The verdict of the memory benchmark on a node that grows, and on one that does not."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

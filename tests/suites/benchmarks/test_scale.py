@@ -1,7 +1,5 @@
 """Tests of the scale benchmark's requests and tables, without a cluster."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, replace
 

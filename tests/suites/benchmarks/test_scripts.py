@@ -1,7 +1,5 @@
 """Every benchmark script runs to its end at a tiny size, and every example has a test."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import shlex

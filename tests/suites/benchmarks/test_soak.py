@@ -1,7 +1,5 @@
 """``benchmarks/soak.py`` completes a round on small volumes."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The verdicts of an endurance run, on synthetic recordings of 90 minutes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from xml.etree import ElementTree

@@ -6,8 +6,6 @@ each fault can rely on the state it finds. This module checks that nodes keep ru
 resume. ``guarantees`` checks correctness from the clients' history.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

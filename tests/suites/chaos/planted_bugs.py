@@ -4,8 +4,6 @@ The bugs prove that the chaos tests can detect failures. Some are in code that t
 run, such as a skipped sync, an ignored sync error or a wrong HTTP response.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Checks the verdict of ``kvnode status`` by doing what it says is safe, on a cluster with TLS and ACLs."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import tempfile

@@ -1,7 +1,5 @@
 """Enabling ACLs on a running cluster, node by node, while clients keep writing."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """While no server is ready, the manual's HAProxy still passes the requests that can succeed."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager

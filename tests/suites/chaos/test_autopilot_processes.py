@@ -1,7 +1,5 @@
 """Autopilot on real processes: dead servers are removed, and its configuration survives a crash."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``kvnode bench --verify`` while the leader is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

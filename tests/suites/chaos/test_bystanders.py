@@ -1,7 +1,5 @@
 """Real processes of another cluster stop no cluster that clients use, and a wrong stop can be undone."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

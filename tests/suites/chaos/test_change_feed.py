@@ -1,7 +1,5 @@
 """Change feeds deliver each change once and in order despite kills, compaction and snapshots."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Sequence

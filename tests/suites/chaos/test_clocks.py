@@ -1,7 +1,5 @@
 """Jumps of the wall clock do not affect the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

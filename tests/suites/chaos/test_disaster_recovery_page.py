@@ -4,8 +4,6 @@ TLS and ACLs are enabled. Each machine is a directory, ``systemctl`` starts and 
 node, and ``sudo`` is omitted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import signal

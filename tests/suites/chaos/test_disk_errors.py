@@ -1,7 +1,5 @@
 """Failed syncs, and processes that are killed during a sync (RC-1, RC-8, RC-9)."""
 
-from __future__ import annotations
-
 import random
 import re
 from pathlib import Path

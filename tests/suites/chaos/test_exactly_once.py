@@ -4,8 +4,6 @@ A counter reveals duplicated and lost writes, because each number from 1 up must
 once. A key with a TTL reveals a new leader that counts time from before its election.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

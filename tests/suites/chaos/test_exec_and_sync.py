@@ -1,7 +1,5 @@
 """``kvnode exec --watch`` and ``kvnode sync`` while nodes are killed."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A paused or new node catches up after missing about ten thousand small writes."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """On a full volume, writes are rejected, other requests work, and recovery is automatic (RC-70)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

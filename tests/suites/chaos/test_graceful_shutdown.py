@@ -1,7 +1,5 @@
 """After SIGTERM, a node that is needed for the quorum keeps running until another node returns."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of the final checks themselves. If they missed a fault, other chaos tests could pass wrongly."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Lost and outdated volumes: a node is identified by its ID, not its name (RC-47, RC-49, RC-51)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

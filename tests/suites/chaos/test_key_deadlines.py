@@ -1,7 +1,5 @@
 """A key expires at its deadline in a real cluster whose leader keeps changing."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """No acknowledged write is lost when the leader or all nodes get SIGKILL under load."""
 
-from __future__ import annotations
-
 import random
 import statistics
 import time

@@ -1,7 +1,5 @@
 """A cluster applies every entry that it has accepted, even if the entry rewrites most of the data (RC-70)."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Large requests succeed on any node or are rejected. They never break a connection or a leader."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

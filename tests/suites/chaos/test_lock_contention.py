@@ -1,7 +1,5 @@
 """Old and new clients, ``kvnode lock`` and ``consul lock`` contend for one lock, through faults."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Lock clients and watchers while the leader is killed repeatedly."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Real nodes that were away for longer than the cluster waits or remembers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

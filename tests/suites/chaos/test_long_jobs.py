@@ -1,7 +1,5 @@
 """Backups and purges on a volume that is about half full (RC-70, RC-84)."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

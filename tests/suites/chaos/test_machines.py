@@ -1,7 +1,5 @@
 """Tests of the fault injection itself. If it did nothing, every other chaos test would pass."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A cluster whose volumes are 70% full grows and heals without an operator or a restart (RC-70, RC-79)."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import AsyncExitStack

@@ -3,8 +3,6 @@
 The seed determines the kinds of faults and their order, but not their timing.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Nodes that change address. An address is only a hint, never an identity (RC-53, RC-56)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Partitioned nodes serve only stale reads and do not disrupt the cluster (RC-15 to RC-18)."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The checks of the chaos tests must detect each deliberately planted bug."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

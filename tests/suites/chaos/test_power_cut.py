@@ -1,7 +1,5 @@
 """Power cuts, which discard unsynced data, on one node or on all (RC-1, RC-6, RC-9)."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from pathlib import Path

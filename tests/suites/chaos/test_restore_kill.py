@@ -1,7 +1,5 @@
 """A restore that is interrupted leaves the old state or the new one, for every kind of record."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

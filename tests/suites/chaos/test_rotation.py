@@ -1,7 +1,5 @@
 """Introducing and rotating certificates, CAs and peer secrets under load."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from functools import partial

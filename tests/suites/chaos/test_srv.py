@@ -1,7 +1,5 @@
 """Peer discovery by SRV records, with changing addresses (RC-53, RC-56)."""
 
-from __future__ import annotations
-
 import ssl
 from functools import partial
 from pathlib import Path

@@ -4,8 +4,6 @@ Each host has a network namespace, and a directory in place of ``/etc/kvnode`` a
 replace the host names, ``systemctl`` starts and stops the host's node, and ``sudo`` is omitted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

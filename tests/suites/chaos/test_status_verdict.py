@@ -1,7 +1,5 @@
 """Whenever ``kvnode status`` says that a voter can fail, each one can. After exit code 0, it also returns."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Operator mistakes that fork the history of real processes (RC-76, RC-77)."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """One command undoes each of three accidents on a busy cluster, after they have left the history's window."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shlex

@@ -4,8 +4,6 @@ A preloaded library makes the system calls that such a volume lacks fail. Python
 well, because some builds omit it.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

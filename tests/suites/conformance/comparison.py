@@ -1,7 +1,5 @@
 """Makes the responses of Consul and kvnode comparable."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from typing import Any

@@ -3,8 +3,6 @@
 Every test runs once per target: an in-process node on virtual time, or a process of a real cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 

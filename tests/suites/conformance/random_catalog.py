@@ -1,7 +1,5 @@
 """Random requests to the catalog and the agent, and the comparison of their responses with Consul's."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """The node that a conformance test runs against."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tests.support.replicas import ObservedReplica

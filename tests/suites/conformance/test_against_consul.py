@@ -5,8 +5,6 @@ downloads it). Indexes are renumbered in order of first appearance, so that only
 ``wanted_difference`` lists the intentional differences.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Malformed or hostile requests get a clear error, store nothing, and do not crash the node."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """``kvnode bench`` measures a real Consul server."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests of when blocking queries wake, and when they do not."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

@@ -5,8 +5,6 @@ asynchronously, so the agent and the catalog are compared in separate sequences,
 sequence reads only from the agent.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.feature_levels import LEVEL

@@ -1,7 +1,5 @@
 """Tests of agent registration, the catalog, health queries, and blocking queries on them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

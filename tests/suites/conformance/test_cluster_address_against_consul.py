@@ -12,8 +12,6 @@ Each request reaches a random server. These differences are intended (decision 0
 The differences of a single node apply too; see ``random_catalog``.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Compares the services and checks that Consul and kvnode register from the same configuration."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

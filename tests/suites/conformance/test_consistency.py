@@ -1,7 +1,5 @@
 """Tests of consistency modes, wait times, and the responses when there is no leader."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode import errors

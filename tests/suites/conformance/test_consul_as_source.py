@@ -1,7 +1,5 @@
 """A real Consul as the source and as the target of a plan."""
 
-from __future__ import annotations
-
 import io
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of the conventions that all routes share: parameters, JSON encoding, errors and headers."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

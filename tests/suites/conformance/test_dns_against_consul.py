@@ -4,8 +4,6 @@ The order of records is ignored. Truncated responses hold different records, so 
 compared. ``wanted_difference`` lists the intentional differences.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

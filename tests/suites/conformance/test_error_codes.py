@@ -1,7 +1,5 @@
 """Error responses carry a code in ``X-Kvnode-Error``, and the Python client relies on it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Differential tests of random filter expressions, which must give Consul's items or Consul's error."""
 
-from __future__ import annotations
-
 import json
 import random
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """A retry with the same ``Idempotency-Key`` is not executed again and gets the first response (RC-58)."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from typing import Any

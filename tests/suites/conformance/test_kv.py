@@ -1,7 +1,5 @@
 """Tests of Consul's KV API."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest

@@ -1,7 +1,5 @@
 """The error for a configurable limit names its setting, so that an operator knows what to change."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of acquiring and releasing locks, and of session invalidation."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -4,8 +4,6 @@ Indexes and session IDs are renumbered as in ``test_against_consul``, which also
 differences. The tests do not depend on timing, because a lock-delay is either zero or a minute.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import random

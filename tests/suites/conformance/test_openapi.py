@@ -4,8 +4,6 @@ A 500 must have one of Consul's messages, and never occurs on kvnode's own route
 described, and every JSON response must match its schema.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -2,8 +2,6 @@
 Consul.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of kvnode's own routes (``/kv``, health, pods, metrics, web UI) and of Consul's cluster routes."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

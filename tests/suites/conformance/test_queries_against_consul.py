@@ -1,7 +1,5 @@
 """Differential tests of creating, reading, executing, updating and deleting random prepared queries."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

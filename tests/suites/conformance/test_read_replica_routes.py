@@ -1,7 +1,5 @@
 """Every route that lists members identifies the read replicas."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

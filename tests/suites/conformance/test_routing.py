@@ -1,7 +1,5 @@
 """Tests of paths, methods and redirects."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.http.wire import Kv, Wire

@@ -1,7 +1,5 @@
 """Tests of the session routes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Moves snapshot archives between Consul and kvnode in both directions, also with the Consul CLI."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests of ``/v1/txn``."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any

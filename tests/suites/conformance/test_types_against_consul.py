@@ -3,8 +3,6 @@
 Both programs start from the same file and receive the same writes.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import AsyncIterator, Iterator

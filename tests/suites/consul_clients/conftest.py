@@ -1,7 +1,5 @@
 """Fixtures for a three-node cluster per test module and for the ``consul`` CLI."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

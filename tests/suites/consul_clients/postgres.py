@@ -1,7 +1,5 @@
 """Runs Patroni and PostgreSQL on loopback as an unprivileged user."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import shutil

@@ -1,7 +1,5 @@
 """Runs third-party clients, and provides a cluster for them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -5,8 +5,6 @@ package, so the plugin imports ``tests/support`` as ``support``. Nodes are start
 suites start them: ``agent -dev -config-file FILE``.
 """
 
-from __future__ import annotations
-
 import collections
 import json
 import os

@@ -1,7 +1,5 @@
 """Runs the unmodified ``consul`` CLI against three nodes."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

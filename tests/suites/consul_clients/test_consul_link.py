@@ -3,8 +3,6 @@
 Both use the same node. A result is the standard output, the exit code and the stored keys.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

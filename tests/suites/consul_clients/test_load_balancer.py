@@ -4,8 +4,6 @@ They register with 0.4.0. The cluster is then upgraded, restarted, scaled from f
 its leader for longer than ``node_failure_s``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Runs npm's unmodified ``consul`` package against three nodes, using ``node_consul.cjs``."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A PostgreSQL pair fails over, using unmodified Patroni with its Consul backend on three nodes."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """Calls Patroni's Consul backend directly, without PostgreSQL."""
 
-from __future__ import annotations
-
 import threading
 import time
 import warnings

@@ -4,8 +4,6 @@ The tests come from its source distribution, which ``scripts/fetch_clients.py`` 
 test is listed with a reason.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import re

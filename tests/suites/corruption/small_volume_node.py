@@ -4,8 +4,6 @@ Its log segments are 512 KiB instead of 16 MiB, which makes it fast to copy and 
 times.
 """
 
-from __future__ import annotations
-
 from kvnode.cli.main import main
 from kvnode.server.replication.disk import spare_segment
 

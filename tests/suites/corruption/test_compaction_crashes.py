@@ -7,8 +7,6 @@ log be compacted. After any power loss, there must be no gap between store and l
 must hold every entry that was reported durable.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Real nodes with corrupt data stop by default, or heal from peers on request (decision 0008)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -5,8 +5,6 @@ newest write-ahead log on top, which leaves a hole in the data. ``disk.rocks.mil
 such holes, and these tests fail without it.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import random
 import shutil

@@ -5,8 +5,6 @@ that lags behind the log, several tables and a write-ahead log. Recovery must ei
 acknowledged write or fail with an error that locates the corruption.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil

@@ -4,8 +4,6 @@ Modeled on Kubernetes' ``pkg/apis/*/validation``. The rules cover names, labels,
 mutually exclusive fields, and duplicate list entries, which server-side apply rejects.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import re

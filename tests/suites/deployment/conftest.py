@@ -1,7 +1,5 @@
 """Command-line options of the chart and manifest tests."""
 
-from __future__ import annotations
-
 import pytest
 
 

@@ -7,8 +7,6 @@ where dnsmasq resolves the headless Service. The namespaces are anonymous, so th
 holder processes exit with the test.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import resource

@@ -5,8 +5,6 @@ stop in parallel, ``spec.replicas`` changes before any pod gets SIGTERM, and DNS
 after its process starts. A returning pod has its old volume and, optionally, a new address.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Prometheus evaluates the chart's alerts: each fires on its fault, and none on a healthy cluster."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

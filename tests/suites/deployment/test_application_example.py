@@ -1,7 +1,5 @@
 """The Node.js application of ``k8s/examples/application``, against a real node with TLS and ACLs."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """The token for applications and the restore, with the chart's Jobs as rendered, against real nodes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """``make image`` calls Docker, Podman and the clusters' tools correctly. Stand-ins record the calls."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

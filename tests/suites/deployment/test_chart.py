@@ -1,7 +1,5 @@
 """Tests of the rendered chart, with two versions of Helm and three of Kubernetes."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

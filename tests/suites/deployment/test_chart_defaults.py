@@ -1,7 +1,5 @@
 """A release is closed unless its values choose otherwise, and no default overrides the user's settings."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The chart's generated files are up to date, and its alerts and dashboard work."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

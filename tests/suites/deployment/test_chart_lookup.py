@@ -1,7 +1,5 @@
 """Tests of the state that the chart reads from an existing release, using a fake API server."""
 
-from __future__ import annotations
-
 import base64
 import json
 import threading

@@ -1,7 +1,5 @@
 """Rendered objects pass the API server's validation rules for many combinations of values."""
 
-from __future__ import annotations
-
 import base64
 import copy
 import functools

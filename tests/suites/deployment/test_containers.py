@@ -1,7 +1,5 @@
 """Run the built image with the chart's user, mounts, arguments and DNS settings."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

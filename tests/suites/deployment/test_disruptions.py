@@ -1,7 +1,5 @@
 """Pods survive restarts, new addresses, DNS failures, lost volumes and duplicate pod names."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

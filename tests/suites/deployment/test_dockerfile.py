@@ -1,7 +1,5 @@
 """Static checks of the Dockerfile and the lock files that it installs."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

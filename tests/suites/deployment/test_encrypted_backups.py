@@ -1,7 +1,5 @@
 """The chart's backup and restore Jobs with encryption, as rendered, against real nodes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

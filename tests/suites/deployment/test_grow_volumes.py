@@ -1,7 +1,5 @@
 """Tests of ``scripts/grow-volumes.sh`` with a fake kubectl that records its calls."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The level check's Job stops an upgrade only with evidence that the cluster is below the floor."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

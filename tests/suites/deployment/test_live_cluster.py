@@ -1,7 +1,5 @@
 """The setup of ``make test-kubernetes``, as far as it can be tested without a cluster."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

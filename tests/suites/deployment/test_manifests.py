@@ -1,7 +1,5 @@
 """The plain manifests match the chart, and the agent accepts their arguments."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Membership follows the StatefulSet's size. Uses real nodes and DNS, and a fake API server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import suppress

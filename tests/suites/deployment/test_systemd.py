@@ -1,7 +1,5 @@
 """The unit and the pages on hosts under a real systemd, which runs as process 1 of its own namespaces."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Run the commands of the post-and-get examples on nodes started with their manifests' arguments."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The version check's Job rejects the settings that would stop its image's node, and no others."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

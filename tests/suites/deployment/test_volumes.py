@@ -1,7 +1,5 @@
 """A node with an unusable volume logs the cause and the fix in one line, and exits with 1."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

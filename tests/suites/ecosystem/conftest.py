@@ -1,7 +1,5 @@
 """Fixtures for `make test-ecosystem`, which runs real programs with the files of the manual."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A TCP load balancer on loopback."""
 
-from __future__ import annotations
-
 import select
 import socket
 import socketserver

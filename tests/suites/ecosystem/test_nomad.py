@@ -1,7 +1,5 @@
 """A Nomad job that logs in to kvnode, renders a key, and registers a service with two checks."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Any

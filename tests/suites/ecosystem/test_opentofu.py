@@ -1,7 +1,5 @@
 """OpenTofu with its state and lock in kvnode."""
 
-from __future__ import annotations
-
 import uuid
 
 import pytest

@@ -1,7 +1,5 @@
 """Prometheus with targets from kvnode's catalog."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.suites.ecosystem.testbed import Testbed, request

@@ -1,7 +1,5 @@
 """Traefik with routes from kvnode's catalog and keys."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.suites.ecosystem.testbed import Testbed, request

@@ -1,7 +1,5 @@
 """Two Vault servers with kvnode as their storage, lock and service catalog."""
 
-from __future__ import annotations
-
 import subprocess
 from typing import Any
 

@@ -1,7 +1,5 @@
 """People sign in through Vault's OIDC provider, by the steps of providers.md and sign-in.md."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Three nodes with default-deny ACLs, and the programs that use them."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """An HTTP server that stands in for an instance of a service."""
 
-from __future__ import annotations
-
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 

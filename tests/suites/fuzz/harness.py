@@ -4,8 +4,6 @@ A fuzz target takes a random generator, builds one input, and checks its invaria
 selects the inputs, and ``KVNODE_FUZZ_CASES`` sets the number of cases of a soak run.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import random

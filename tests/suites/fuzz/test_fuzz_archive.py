@@ -4,8 +4,6 @@ Reading an archive must raise ``BadArchive`` or produce a consistent store. It m
 exception and use little memory.
 """
 
-from __future__ import annotations
-
 import gzip
 import io
 import random

@@ -3,8 +3,6 @@
 Loading must return a valid ``Config`` or raise a ``SettingError`` that names the source.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from pathlib import Path

@@ -4,8 +4,6 @@ Reading must return the written data, or raise ``CorruptLog`` (``ForeignDirector
 or node name). It must never raise another exception, invent an entry or allow a second vote.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from functools import cache

@@ -1,7 +1,5 @@
 """Fuzzing of the DNS server: any message gets a response within the size limit, or is dropped."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import struct

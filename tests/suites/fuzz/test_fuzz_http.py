@@ -5,8 +5,6 @@ is stored. The fast path and the aiohttp server store the same data, which rules
 A closed connection leaks no resources.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -4,8 +4,6 @@ Decoding must return a validated value or raise ``RemoteProtocolError``. Memory 
 to the bytes received, regardless of declared lengths.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from contextlib import suppress

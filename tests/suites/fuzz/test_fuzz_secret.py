@@ -5,8 +5,6 @@ fragmented. Such a connection uses no more memory than one handshake. A peer wit
 accepted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import suppress

@@ -4,8 +4,6 @@ Decoding must return the stored value or raise ``CorruptLog``. A snapshot that d
 dump must never be loaded as a store.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import random

@@ -1,7 +1,5 @@
 """The checks for both generated clients. They run in a process that can import the generated code."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """Generates clients with the manual's commands, and uses them against a real node with ACLs."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Runs the scenario with the client of OpenAPI Generator. The arguments are a node's URL and a token."""
 
-from __future__ import annotations
-
 import re
 import sys
 from typing import Any

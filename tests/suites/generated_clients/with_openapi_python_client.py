@@ -1,7 +1,5 @@
 """Runs the scenario with the client of openapi-python-client. The arguments are a node's URL and a token."""
 
-from __future__ import annotations
-
 import io
 import pkgutil
 import sys

@@ -1,7 +1,5 @@
 """The linearizability checker accepts valid histories and rejects invalid ones."""
 
-from __future__ import annotations
-
 import math
 import random
 

@@ -1,7 +1,5 @@
 """The base of the lived-in cluster's applications: a client that retries, and the limit on its delays."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import Counter

@@ -1,7 +1,5 @@
 """The cluster's one address. Like the chart's Service, it spreads connections over the ready servers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """The interface between the lived-in workload and its three servers, which are simulated or real."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractContextManager

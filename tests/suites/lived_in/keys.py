@@ -1,7 +1,5 @@
 """The applications that store keys. No acknowledged write may be missing, nor the history of an edit."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from base64 import b64decode

@@ -1,7 +1,5 @@
 """The applications that hold locks. No renewed session may end, and no lock may have a second holder."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from typing import ClassVar

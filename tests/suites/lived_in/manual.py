@@ -1,7 +1,5 @@
 """Runs the lived-in cluster for manual use, until it is interrupted or a check fails: ``make lived-in``."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import signal

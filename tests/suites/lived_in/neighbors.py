@@ -1,7 +1,5 @@
 """Applications whose neighbors use the same check ID, or flood the history. Neither may harm them."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from contextlib import closing
 

@@ -3,8 +3,6 @@
 They cannot fail over, so their listings and locks survive only if a broken server disconnects them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 

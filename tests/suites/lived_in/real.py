@@ -1,7 +1,5 @@
 """Hosts the lived-in cluster on real processes, each with its own network, volume and memory limit."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

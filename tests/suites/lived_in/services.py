@@ -1,7 +1,5 @@
 """Replicated services. Healthy instances must stay listed and keep their locks, and dead ones must leave."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from functools import partial

@@ -3,8 +3,6 @@
 The simulator checks Raft's invariants meanwhile.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import uuid

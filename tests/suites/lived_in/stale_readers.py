@@ -3,8 +3,6 @@
 They ignore readiness, as a DNS forwarder and a node's local clients do.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import closing, suppress

@@ -3,8 +3,6 @@
 ``benchmarks/soak.py`` also limits the delays, and uses the chart's volumes.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.suites.lived_in.hosting import Fault

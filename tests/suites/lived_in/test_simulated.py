@@ -1,7 +1,5 @@
 """In the simulator, one partly broken server costs applications only a bounded delay."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 

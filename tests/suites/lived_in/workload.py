@@ -4,8 +4,6 @@ The applications check one invariant: while two of three servers are healthy, th
 delay, and nothing is lost for good.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager, closing

@@ -1,7 +1,5 @@
 """Blocking requests to Consul, kvnode or their proxy."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from typing import Any, NamedTuple

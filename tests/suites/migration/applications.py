@@ -1,7 +1,5 @@
 """The clients that run during a migration, and record what they see."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

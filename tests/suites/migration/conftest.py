@@ -1,7 +1,5 @@
 """A Consul server with ACLs, which is also the agent of the host ``web1``."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.suites.migration.api import Api

@@ -1,7 +1,5 @@
 """Extracts the code blocks of the migration pages."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A real Consul and a kvnode process, with the commands that copy and compare them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

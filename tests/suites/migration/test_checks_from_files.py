@@ -1,7 +1,5 @@
 """Consul reports an empty type for a top-level check in an agent's files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

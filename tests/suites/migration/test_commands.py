@@ -1,7 +1,5 @@
 """``migrate check`` and the copy back, between a real Consul and one kvnode process."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from pathlib import Path

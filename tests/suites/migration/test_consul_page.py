@@ -3,8 +3,6 @@
 They use plain HTTP on loopback. ``suites/ecosystem/migration`` adds TLS, the firewall, agents and Vault.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

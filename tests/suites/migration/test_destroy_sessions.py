@@ -1,7 +1,5 @@
 """``session destroy --all``, which the way back runs against both programs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

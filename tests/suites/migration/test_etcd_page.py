@@ -1,7 +1,5 @@
 """Runs the recipe of docs/migrating/etcd.md against a real etcd."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from pathlib import Path

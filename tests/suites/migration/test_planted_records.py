@@ -1,7 +1,5 @@
 """Plants one difference at a time between equal clusters, and requires ``migrate check`` to name it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

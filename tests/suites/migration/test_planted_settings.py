@@ -1,7 +1,5 @@
 """Starts kvnode with Consul's configuration and one change, and requires ``migrate check`` to name it."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterator

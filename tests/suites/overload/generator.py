@@ -1,7 +1,5 @@
 """Sends a fixed number of requests over many pipelined connections, as fast as the nodes respond."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from contextlib import closing

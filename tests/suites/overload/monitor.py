@@ -1,7 +1,5 @@
 """Monitors the memory, health and elections of nodes under load."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """HTTP limits on buffered responses, headers and connections, and the exemption of health probes."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """One token's mistakes cause no failure for another token, no election, and no node above 1 GiB."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

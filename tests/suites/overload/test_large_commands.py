@@ -1,7 +1,5 @@
 """A request that touches many keys causes no election and does not block health probes."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Real nodes apply an entry that is larger than their memory limit."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from pathlib import Path

@@ -4,8 +4,6 @@ Memory stays within a limit, rejected writes are not stored, and acknowledged wr
 keep responding, the leader does not change, and the cluster recovers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -1,7 +1,5 @@
 """2,000 clients watch one prefix that keeps changing."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The pages on ACLs, teams, logins and TLS, each from an empty cluster."""
 
-from __future__ import annotations
-
 import json
 import re
 import textwrap

@@ -1,7 +1,5 @@
 """The pages on backups, restores, undo and full volumes, with clients attached."""
 
-from __future__ import annotations
-
 import re
 import time
 from pathlib import Path

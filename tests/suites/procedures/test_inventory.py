@@ -1,7 +1,5 @@
 """Every code block of a procedure is either executed or listed in blocks.toml."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.examples import missing_lines

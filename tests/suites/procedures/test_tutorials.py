@@ -1,7 +1,5 @@
 """The README and the tutorials, from ``make up`` to the outcome that each promises."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -42,8 +42,6 @@ Each bug is listed with the more detailed tests that cover it. A test below chec
     tests/suites/chaos/test_identity.py::test_an_old_volume_of_a_removed_member_comes_back_as_a_new_incarnation
 """
 
-from __future__ import annotations
-
 import random
 import re
 from pathlib import Path

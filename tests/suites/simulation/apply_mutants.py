@@ -1,7 +1,5 @@
 """Planted bugs in applying long commands and restores (see ``mutants``)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Any
 from unittest import mock

@@ -7,8 +7,6 @@ The oracle is a separate reference store. It applies each entry once, in order, 
 commits it. Every write response and every node's digest is compared with the oracle at the same index.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass

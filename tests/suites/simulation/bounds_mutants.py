@@ -1,7 +1,5 @@
 """Planted bugs in the size limits of peer messages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

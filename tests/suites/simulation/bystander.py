@@ -1,7 +1,5 @@
 """The fault ``bystander``: the server of another cluster takes over the addresses that members give up."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from kvnode.errors import PeerUnreachable

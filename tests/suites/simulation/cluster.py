@@ -6,8 +6,6 @@ elect a leader, accept a write through every node, respond to every request, adm
 converge to one state. Finally, each workload checks that state.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace

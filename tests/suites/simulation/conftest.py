@@ -1,7 +1,5 @@
 """Fixtures for the simulation tests."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 

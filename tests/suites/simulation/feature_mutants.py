@@ -1,7 +1,5 @@
 """Planted bugs in sessions, locks, the catalog, transactions and watches."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

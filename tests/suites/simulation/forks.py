@@ -8,8 +8,6 @@ also after any of them have restarted, they must accept writes, and no server ma
 stay writable, whichever addresses the other one takes over.
 """
 
-from __future__ import annotations
-
 from kvnode.errors import ClusterReplaced, CorruptLog, Removed
 from kvnode.server.core.store.commands.sessions import KvPut
 from tests.support import bystanders, mistakes

@@ -1,7 +1,5 @@
 """Planted bugs in the heartbeats that need no log entry (RC-61)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Planted bugs in the change history and in resuming change feeds."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvnode.common.scheduling.steps import finish

@@ -7,8 +7,6 @@ must form. A second one may then appear only in the two cases that no node can d
 - The empty nodes list only each other, and no surviving server reaches them. This looks like a first start.
 """
 
-from __future__ import annotations
-
 from kvnode.server.core.raft.types import Membership
 from kvnode.server.core.store.commands.kv import KvSet
 from tests.support.clock import derive

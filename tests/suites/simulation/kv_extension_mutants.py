@@ -1,7 +1,5 @@
 """Planted bugs in kvnode's extensions: key TTLs, idempotent writes and prefix moves."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """Planted bugs in leader leases and their clock assumptions. All of them cause stale reads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any

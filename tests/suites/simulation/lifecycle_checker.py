@@ -1,7 +1,5 @@
 """Checks after each event that a node's life cycle follows its table, and agrees with its components."""
 
-from __future__ import annotations
-
 from enum import Enum
 from functools import cache
 

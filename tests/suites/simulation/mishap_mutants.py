@@ -1,7 +1,5 @@
 """Planted bugs in leaving, scrubbing, the wall clock and the compaction after a purge."""
 
-from __future__ import annotations
-
 from kvnode.server.replication.disk.log_format import verify_frames
 from kvnode.server.replication.replica.membership.leaving.leave_request import LeaveRequest
 from kvnode.server.replication.replica.state.purged_entries import EntryEraser

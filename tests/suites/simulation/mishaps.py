@@ -1,7 +1,5 @@
 """Faults that carry their own checks: ill-timed operator commands, latent corruption and a wrong clock."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 

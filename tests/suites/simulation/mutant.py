@@ -1,7 +1,5 @@
 """The definition of a planted bug (a mutant) for mutation testing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

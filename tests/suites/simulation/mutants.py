@@ -3,8 +3,6 @@
 ``python -m tests.suites.simulation.mutants ["NAME" …]`` searches for seeds that do, and records them.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

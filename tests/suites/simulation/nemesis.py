@@ -1,7 +1,5 @@
 """The nemesis injects temporary faults, one after another, from the seed's fault mix."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -1,7 +1,5 @@
 """A machine of the simulator. The invariant checker sees all of its messages, writes and events."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Run or reproduce simulation seeds: ``python -m tests.suites.simulation.run --seed 7 [--trace]``."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

@@ -4,8 +4,6 @@ Each failure is printed with the command that reproduces it, and the run stops a
 final report sums the injected faults and events, which reveals faults that were never triggered.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

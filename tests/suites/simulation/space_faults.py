@@ -1,7 +1,5 @@
 """Faults that put the disk-space policy under pressure: large values, and an agent on a slow link."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Planted bugs in discarding the state to make space for a snapshot."""
 
-from __future__ import annotations
-
 from kvnode.server.replication.replica.state import incoming_snapshot
 from tests.suites.simulation.mutant import plant
 from tests.support.planted import rewriting

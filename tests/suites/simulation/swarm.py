@@ -1,7 +1,5 @@
 """Swarm testing: each seed chooses its own cluster size, timeouts, network, workloads and faults."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from kvnode.server.core.feature_levels import LEVEL_FLOOR

@@ -1,7 +1,5 @@
 """The invariant checker distinguishes lost entries from interrupted writes."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.raft.messages import AppendEntriesReply

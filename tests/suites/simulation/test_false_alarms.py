@@ -1,7 +1,5 @@
 """The simulator injects only faults that kvnode must survive, and accepts every correct outcome."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

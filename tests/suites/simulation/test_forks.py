@@ -1,7 +1,5 @@
 """Runs seeds of the simulation of operator mistakes and bystanders."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.suites.simulation.forks import MISTAKES, BystanderSimulation, ForkSimulation

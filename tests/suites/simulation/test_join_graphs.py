@@ -1,7 +1,5 @@
 """Runs seeds of the simulation of random join addresses."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.suites.simulation.join_graphs import JoinGraphSimulation

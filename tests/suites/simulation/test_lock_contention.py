@@ -1,7 +1,5 @@
 """Clients with and without a place contend for a lock on simulated servers, through faults."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import AsyncExitStack, suppress

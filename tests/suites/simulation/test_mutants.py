@@ -1,7 +1,5 @@
 """Mutation tests: the simulators detect every planted bug within its seed limit."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.suites.simulation.mutants import MUTANTS, Mutant, find

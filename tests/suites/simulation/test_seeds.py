@@ -3,8 +3,6 @@
 Each seed checks safety under faults, then liveness, then linearizability. ``soak.py`` explores new seeds.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

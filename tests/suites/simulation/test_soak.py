@@ -1,7 +1,5 @@
 """The length of a run of ``soak.py``, with stand-ins for the seeds and the clock."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Iterator
 from unittest import mock

@@ -1,7 +1,5 @@
 """The simulator's verdict on whether an agent has caught up with a busy leader."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace as Fake
 
 import pytest

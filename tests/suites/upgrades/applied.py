@@ -4,8 +4,6 @@
 from the current version. Changing the format of an outcome would invalidate the frozen ones.
 """
 
-from __future__ import annotations
-
 import gc
 import hashlib
 import lzma

@@ -1,7 +1,5 @@
 """The data written to the volumes of a release. Add each new kind of record here."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Container
 from pathlib import Path

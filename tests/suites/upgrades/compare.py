@@ -1,7 +1,5 @@
 """Compares a newer version's response with the one recorded from an older version."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final

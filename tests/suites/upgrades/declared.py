@@ -5,8 +5,6 @@ argument is the directory that contains ``kvnode`` and ``helm``. Each element of
 line. An optional parameter has two: "takes" and "without".
 """
 
-from __future__ import annotations
-
 import enum
 import inspect
 import json

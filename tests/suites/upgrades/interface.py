@@ -8,8 +8,6 @@ The declared interface is read from the source (``declared``). JSON response fie
 labels, and exit codes are observed on real nodes that run on a volume of a released version.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

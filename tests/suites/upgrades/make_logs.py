@@ -4,8 +4,6 @@ The script stores the encoded entries in ``logs/``, together with the outcomes t
 computes for them. It never changes an existing file. Each level's random log builds on the level below.
 """
 
-from __future__ import annotations
-
 import lzma
 import random
 import subprocess

@@ -4,8 +4,6 @@ The script writes data to real nodes of that version, stops them, and archives t
 together with their responses. It never changes an existing volume.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -1,7 +1,5 @@
 """An agent that is upgraded together with its server keeps its registrations and its persisted token."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """``helm upgrade`` from each released chart changes no immutable field and deletes no object."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Token secrets, shared service IDs and missing addresses change when an upgrade is finalized."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import json

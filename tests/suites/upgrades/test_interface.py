@@ -1,7 +1,5 @@
 """No part of the public interface is removed by accident."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

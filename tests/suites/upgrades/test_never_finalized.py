@@ -1,7 +1,5 @@
 """A cluster of the previous release must be finalized before a rolling upgrade can proceed (RC-88)."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

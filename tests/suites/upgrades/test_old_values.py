@@ -1,7 +1,5 @@
 """The values that the previous release left in the history expire, and a purge follows its moves."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A purge that a release left unfinished is completed after the upgrade (RC-84)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The previous release runs, reports its own version, and reads current snapshot archives."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A rolling upgrade of three nodes from the previous release, a rollback and a second upgrade, under load."""
 
-from __future__ import annotations
-
 import asyncio
 import operator
 import random

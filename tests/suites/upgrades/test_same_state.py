@@ -1,7 +1,5 @@
 """A frozen log of each feature level still gives the state that the releases computed for it."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.feature_levels import LEVEL_FLOOR

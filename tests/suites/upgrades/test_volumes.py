@@ -1,7 +1,5 @@
 """The current version opens the volumes and archives of every release whole, and raises their level."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Clients that run during an upgrade: one sends every kind of write, and one fails over."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

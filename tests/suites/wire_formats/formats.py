@@ -3,8 +3,6 @@
 ``python -m tests.suites.wire_formats.formats`` prints the lines that are missing from formats.txt.
 """
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import pkgutil

@@ -1,7 +1,5 @@
 """New wire and storage formats must declare a feature level, and released ones must not change."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from hashlib import sha256
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A client and fixtures for an in-process node with ACLs."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

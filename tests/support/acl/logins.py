@@ -1,7 +1,5 @@
 """A signing key, JWTs and an auth method, for tests that log in."""
 
-from __future__ import annotations
-
 import json
 import time
 

@@ -1,7 +1,5 @@
 """A template for teams, and tokens that link it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.support.acl.client import AclClient

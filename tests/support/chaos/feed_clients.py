@@ -1,7 +1,5 @@
 """Clients that change keys, and a client that follows their change feed."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """A cluster of real processes on small volumes, which a test fills."""
 
-from __future__ import annotations
-
 import os
 import resource
 import time

@@ -1,7 +1,5 @@
 """Checks the cluster's guarantees at the end of a chaos run, after all faults have been healed."""
 
-from __future__ import annotations
-
 import base64
 import json
 import time

@@ -1,7 +1,5 @@
 """Lock clients and prefix watchers that record the responses they receive, with timestamps."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools

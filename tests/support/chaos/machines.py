@@ -10,8 +10,6 @@ can fill it or cut its power. A power cut uses the ext4 shutdown ioctl without f
 unsynced data is lost as on a real machine.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

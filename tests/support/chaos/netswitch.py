@@ -16,8 +16,6 @@ standard output, and exits when its input is closed.
 ``links`` replaces all rules. A link that is not listed has no faults.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import heapq

@@ -1,7 +1,5 @@
 """The credentials of real nodes, and the manual's steps for rotating them."""
 
-from __future__ import annotations
-
 import signal
 import ssl
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A cluster for fault injection, in which each node runs on its own simulated machine."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

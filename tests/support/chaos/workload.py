@@ -10,8 +10,6 @@ means that nothing changed, so the operation is recorded as *failed*, and it is 
 appears later.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

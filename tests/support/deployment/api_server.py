@@ -6,8 +6,6 @@ applies merge patches with resource versions, and paginates lists. Tests can mak
 unavailable.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Helpers that run helm and kubectl and parse their output."""
 
-from __future__ import annotations
-
 import functools
 import pickle
 import re

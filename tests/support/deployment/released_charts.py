@@ -6,8 +6,6 @@ the repository. To freeze a release before its source is deleted, run::
     python -m tests.support.deployment.released_charts VERSION PATH_OF_ITS_CHART
 """
 
-from __future__ import annotations
-
 import json
 import lzma
 import sys

@@ -1,7 +1,5 @@
 """The chart rendered with each file in ``values/``, and the settings that its nodes get."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

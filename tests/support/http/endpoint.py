@@ -3,8 +3,6 @@
 The client shares no code with ``kvnode.client``, so that a mistake there cannot hide one in the server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from abc import ABC, abstractmethod

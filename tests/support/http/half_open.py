@@ -2,8 +2,6 @@
 supports.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Parses KV requests without a server."""
 
-from __future__ import annotations
-
 from kvnode.common.net.api_error import ApiError
 from kvnode.server.api.http import HttpSettings, errors
 from kvnode.server.api.http.messages import Response

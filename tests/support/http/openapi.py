@@ -1,7 +1,5 @@
 """The served OpenAPI document, and the validation of responses against it."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 

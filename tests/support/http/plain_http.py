@@ -5,8 +5,6 @@ recorded history of operations. This client writes each request once, and its ex
 any byte may have been sent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

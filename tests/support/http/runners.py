@@ -1,7 +1,5 @@
 """Builds a runner without the server around it."""
 
-from __future__ import annotations
-
 from kvnode.server.api.http.admission import AdmissionControl
 from kvnode.server.api.http.blocking import BlockingQueryManager
 from kvnode.server.api.http.listing.list_builder import ListBuilder

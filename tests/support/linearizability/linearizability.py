@@ -15,8 +15,6 @@ The verdict is ``LINEARIZABLE``, ``VIOLATION`` with an explanation, or ``UNKNOWN
 reached. ``UNKNOWN`` is not a pass. Checking 20,000 operations takes a few seconds.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass

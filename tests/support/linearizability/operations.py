@@ -5,8 +5,6 @@ outcomes (RC-58): *ok* (it got a response), *failed* (it certainly had no effect
 *unknown* (it may take effect at any later time and stays open). Reads without a response are dropped.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -15,8 +15,6 @@ checks are incremental, so the cost per event does not grow with the log.
 - Consecutive memberships differ by at most one voter.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ until the test delivers, drops, duplicates or reorders them. The unit tests, the
 fuzzer all use it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field

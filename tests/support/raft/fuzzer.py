@@ -6,8 +6,6 @@ of the queued writes. Logs are compacted, and members are added and removed. Eac
 against the highest index that was committed anywhere when the read started.
 """
 
-from __future__ import annotations
-
 import contextlib
 from itertools import accumulate, pairwise
 

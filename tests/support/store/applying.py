@@ -1,7 +1,5 @@
 """Applies entries to a store in different ways, and reads the outcome."""
 
-from __future__ import annotations
-
 import random
 from itertools import islice
 from typing import Any

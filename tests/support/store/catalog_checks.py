@@ -1,7 +1,5 @@
 """The catalog part of the store's consistency check (see ``checks``)."""
 
-from __future__ import annotations
-
 from kvnode.server.core.store.encoding.catalog import (
     CHECK_INDEX,
     CRITICAL,

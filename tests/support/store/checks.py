@@ -1,7 +1,5 @@
 """A consistency check of all tables, counters and hashes in a store."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from kvnode.errors import CorruptLog

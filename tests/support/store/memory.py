@@ -4,8 +4,6 @@
 unflushed batches, as RocksDB can.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Sequence
 

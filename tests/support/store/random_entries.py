@@ -1,7 +1,5 @@
 """Random logs of the commands whose work grows with the data. Few names are used, so that they collide."""
 
-from __future__ import annotations
-
 import random
 
 from kvnode.server.core.store.commands.base import Command

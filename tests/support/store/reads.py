@@ -1,7 +1,5 @@
 """Helpers that read a store synchronously. The simulator also uses them on the released version's store."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Helpers that build, stage and apply restores."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds wrong TLS options and the present load with the ordinary client, before the benchmark begins."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from ssl import SSLEOFError, SSLSyscallError, SSLZeroReturnError
 from typing import Final

@@ -1,7 +1,5 @@
 """Prints the results of a benchmark, and writes its report."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from math import ceil

@@ -1,7 +1,5 @@
 """Shows a benchmark's progress once per second: as a bar on a terminal, and otherwise as separate lines."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

@@ -1,7 +1,5 @@
 """Turns the signals that would terminate a benchmark into a request to stop and clean up."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import threading

@@ -4,8 +4,6 @@ To report another figure, add a field below ``problem``, set it in ``agent.tasks
 ``openapi.json``. A field needs a default, because earlier versions do not send it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Alias checks, whose status is the worst among the checks of another service or node."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.common.gocompat.go_text import quote

@@ -13,8 +13,6 @@ Critical checks are confirmed too. Otherwise a new or recovered instance would n
 cannot reach it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

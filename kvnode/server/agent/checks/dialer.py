@@ -1,7 +1,5 @@
 """Resolves the targets of probes and connects to them, with one socket at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

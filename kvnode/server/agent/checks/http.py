@@ -4,8 +4,6 @@ They use the HTTP parser directly. A general client adds headers, normalizes URL
 whose status is fine but whose body is not, such as one that exceeds its ``Content-Length``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import zlib

@@ -4,8 +4,6 @@ A gRPC health check is one HTTP/2 request whose messages have a single field eac
 gRPC runtime nor a protobuf library. See https://grpc.io/docs/guides/health-checking/.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from typing import Final

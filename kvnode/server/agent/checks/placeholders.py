@@ -3,8 +3,6 @@
 If such a check were dropped, its service would be passing although nothing checks it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Runs one probe of an HTTP, TCP, UDP, gRPC, HTTP/2 ping or script check."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import os

@@ -5,8 +5,6 @@ services therefore add nothing to the log. Until the local store has a result, i
 and the write is retried.
 """
 
-from __future__ import annotations
-
 import asyncio
 from math import inf
 from typing import Final

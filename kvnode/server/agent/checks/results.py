@@ -1,7 +1,5 @@
 """The result of a probe, and the thresholds at which results change a check's status."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from kvnode.server.core.store.encoding.catalog import CRITICAL, WARNING, Check

@@ -6,8 +6,6 @@ The checks are defined in the replicated catalog. One task follows the definitio
 probes that are due, and each probe runs in a task of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Iterator

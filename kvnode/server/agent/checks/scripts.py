@@ -4,8 +4,6 @@ The command comes only from this node's configuration files, and stays in memory
 check's schedule and result, so neither the API, nor a snapshot, nor another member can make a node run one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import selectors

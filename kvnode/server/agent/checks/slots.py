@@ -8,8 +8,6 @@ keep the other checks running:
 - While probes wait for regular slots, those that have run for ``LONG_S`` are aborted, oldest first.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

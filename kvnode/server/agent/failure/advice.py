@@ -1,7 +1,5 @@
 """Instructions for the operator after an error that stopped the node."""
 
-from __future__ import annotations
-
 import errno
 import os
 from typing import Final

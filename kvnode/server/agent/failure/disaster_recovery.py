@@ -13,8 +13,6 @@ This is ``kvnode operator recover``, for a cluster whose majority is lost. It wo
 Each step is atomic or can be repeated, so after a crash the command is simply run again.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager

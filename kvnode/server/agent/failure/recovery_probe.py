@@ -4,8 +4,6 @@ The commands have neither certificates nor the peer secret. A node that rejects 
 reports its cluster ID, which is enough to count the running voters.
 """
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from typing import Final, NamedTuple

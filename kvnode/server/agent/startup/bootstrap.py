@@ -6,8 +6,6 @@ cluster. A node that cannot be one of the initial nodes therefore only joins, re
 settings.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import NamedTuple

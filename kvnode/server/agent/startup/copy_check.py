@@ -14,8 +14,6 @@ A process never waits for the other one to stop, and the ``copy_marker`` ends it
 original of a copy also stops sometimes. The copy would then vote without the original's latest writes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

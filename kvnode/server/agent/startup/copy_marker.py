@@ -6,8 +6,6 @@ its ID to ``--clear-copy-marker``. Every rejection writes a file with a new ID, 
 place clears no later marker.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import secrets

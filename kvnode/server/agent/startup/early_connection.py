@@ -4,8 +4,6 @@ The connection itself moves, instead of being proxied, so that the server sees t
 certificate.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

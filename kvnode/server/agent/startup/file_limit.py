@@ -4,8 +4,6 @@ A node that cannot open its next file must stop (RC-8), so clients could stop it
 connections. Client, peer and health check connections are therefore capped below the limit.
 """
 
-from __future__ import annotations
-
 import resource
 from typing import NamedTuple
 

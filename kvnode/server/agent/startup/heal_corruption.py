@@ -14,8 +14,6 @@ A node with quarantined data never bootstraps a cluster (``DataDir.may_bootstrap
 quarantined their data, they wait instead of starting an empty cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

@@ -4,8 +4,6 @@ The search queries the stored and the discovered addresses, asks each member whe
 that node, and follows the address that the member knows.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field

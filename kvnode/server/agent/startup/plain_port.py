@@ -1,7 +1,5 @@
 """Keeps an HTTP port that has served HTTPS from turning plain unless ``tls_http`` says so."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from kvnode.errors import MustStop

@@ -1,7 +1,5 @@
 """Runs the checks that a starting node applies after loading its settings, without starting one."""
 
-from __future__ import annotations
-
 import time
 from typing import NamedTuple
 

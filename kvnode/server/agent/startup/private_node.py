@@ -1,7 +1,5 @@
 """Keeps the peer port on loopback while neither the settings nor the data name another host."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 

@@ -9,8 +9,6 @@ Scripts send their first request as soon as the port is open, because Consul let
 except probes are therefore held at first, and the main server takes them over together with the port.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

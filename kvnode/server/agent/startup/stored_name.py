@@ -1,7 +1,5 @@
 """Lets a recreated container, whose host name has changed, keep the name in its data directory."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from kvnode.errors import MustStop

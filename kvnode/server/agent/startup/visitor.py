@@ -1,7 +1,5 @@
 """Queries other nodes during the startup, before this node may use its own identity."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import AsyncIterator, Mapping

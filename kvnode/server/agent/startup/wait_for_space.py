@@ -5,8 +5,6 @@ process that replaces it waits for free space, serves health probes meanwhile, a
 disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

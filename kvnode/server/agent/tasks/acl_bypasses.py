@@ -4,8 +4,6 @@ Each node authorizes the requests of its own clients, and its peers trust it. Th
 therefore only as strict as those of its weakest member, and of any host that can join.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 The file is only a hint. A node works without it, and the handshake detects an address that has been reused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import suppress

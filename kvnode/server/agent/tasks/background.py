@@ -1,7 +1,5 @@
 """Runs a background task for the lifetime of a block."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager

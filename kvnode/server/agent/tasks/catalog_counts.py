@@ -4,8 +4,6 @@ The store has no counters for them, and a scrape must not scan it. So they are c
 in slices, and only after a change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator

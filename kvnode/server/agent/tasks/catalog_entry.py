@@ -4,8 +4,6 @@ The leader registers every member but leaves its metadata alone. Each node write
 writes it again if a client changes it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -6,8 +6,6 @@ also holds on a lagging or partitioned node. The samples are kept in memory, so 
 since the node started.
 """
 
-from __future__ import annotations
-
 import time
 from bisect import bisect_left
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The background work of a node that serves the cluster's address (``cluster_hosts``, decision 0018)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress

@@ -5,8 +5,6 @@ are kept. A file in the data directory records which registrations came from con
 are removed when their definition disappears, and all others are left alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

@@ -3,8 +3,6 @@
 Each component restores its own files, from memory or from its open descriptors (RC-82).
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence

@@ -12,8 +12,6 @@ ACLs. Servers that inherit ignore each other while a voter has settings of its o
 otherwise never relax. Without such a voter, as after a disaster recovery, they keep what they have.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import suppress

@@ -5,8 +5,6 @@ Only the leader does this, and only with ``kubernetes_services``. While the API 
 the catalog stays unchanged.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 

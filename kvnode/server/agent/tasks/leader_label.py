@@ -4,8 +4,6 @@ This is enabled by ``kubernetes_leader_label``. The label can be outdated, becau
 cannot remove it. That is safe: a former leader forwards or rejects requests like any other node.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

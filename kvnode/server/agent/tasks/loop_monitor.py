@@ -16,8 +16,6 @@ only interpreted ones are named. After C code that held the GIL, the sample can 
 thread takes the GIL first. The stall is then counted, but its functions are unknown.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import gc

@@ -4,8 +4,6 @@ The other caches and buffers are rarely full together, but then they leave no ro
 Small rows share their pages, so evicting some of them frees little, and the next check evicts more.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The metrics of the CPU, the disk, memory, Raft and the peer transport. Values are read at each scrape."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ leader that cannot reach a member renews a Kubernetes Lease, and a node without 
 cluster sends no requests. The Lease grants nothing, and only its changes count, so the clocks need not agree.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Keeps the last 15 minutes of the node's request rates, latencies and lag, for the web UI's graphs."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

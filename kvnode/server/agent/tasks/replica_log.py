@@ -1,7 +1,5 @@
 """Logs the events of the Raft core and the replica: assigns their levels, and summarizes repeats."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Builds the node's report about itself, which ``/pods`` collects for ``kvnode status``."""
 
-from __future__ import annotations
-
 from kvnode.common.net.documents.nodes import NodeStatus
 from kvnode.common.process.build_info import build_id
 from kvnode.common.process.histogram import Histogram

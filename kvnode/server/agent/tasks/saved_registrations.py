@@ -8,8 +8,6 @@ The copy is read from the local store, which can be seconds behind. A client's w
 file before the client gets its response, and stays there until the copy includes it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import insort
 from collections.abc import Callable, Iterable, Iterator

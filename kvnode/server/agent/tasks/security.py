@@ -4,8 +4,6 @@ The files are read and tested in a thread, because a volume may hang and a hands
 values apply to new connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import time

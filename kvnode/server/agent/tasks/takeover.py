@@ -3,8 +3,6 @@
 A lock that was granted does not rule that out, because it may be local to this host.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Describes a write of ACL objects for the record of administrative changes, without their secrets."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from functools import cache, partial

@@ -1,7 +1,5 @@
 """The tokens that a node uses for DNS queries and for requests that carry no token."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

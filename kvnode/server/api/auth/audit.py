@@ -1,7 +1,5 @@
 """The audit log: denied requests, granted writes and logins, with the client address and the route."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable
 from functools import cache, partial

@@ -1,7 +1,5 @@
 """Verifies bearer tokens with any auth method, and limits the work that logins cause."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

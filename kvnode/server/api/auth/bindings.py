@@ -1,7 +1,5 @@
 """Computes the roles, policies and identities that binding rules grant to a login."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ token is sent for two fixed paths, to the API server of the node's own settings,
 certificate of the pod's CA. Neither an auth method nor a response can direct it anywhere else.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

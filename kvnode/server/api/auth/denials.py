@@ -5,8 +5,6 @@ combines the reports of all members. The table is limited, and a report states t
 complete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final

@@ -7,8 +7,6 @@ since (``store.commands.acl.Permitted``). For the same reason a denial is final 
 to date.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from functools import cache, partial

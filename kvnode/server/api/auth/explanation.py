@@ -1,7 +1,5 @@
 """Explains the outcome of a login's binding rules to the person, and in the log."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """The HTTP client that auth methods use to reach identity providers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

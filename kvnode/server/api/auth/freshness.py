@@ -5,8 +5,6 @@ once per second. When such a read completes, the node has every ACL change that 
 Hearing from a leader would not be enough, because the node may be far behind, or the leader may be deposed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The result of verifying a bearer token."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

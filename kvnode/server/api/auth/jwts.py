@@ -1,7 +1,5 @@
 """Verifies a JWT (RFC 7519) and extracts the claims that an auth method maps."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

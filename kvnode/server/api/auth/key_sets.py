@@ -5,8 +5,6 @@ evict its keys. There is one request per issuer at a time, a pause follows it, a
 the cached keys in place.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Coroutine, Mapping

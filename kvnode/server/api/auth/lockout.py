@@ -4,8 +4,6 @@ Any token with ``acl:write`` can regain every other permission, so it counts as 
 expires does not last, unless it is the caller's and comes from a login, which can be repeated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cache
 

@@ -5,8 +5,6 @@
 contain a password.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from functools import lru_cache

@@ -3,8 +3,6 @@
 Nothing here does I/O. Authlib is slow to import, so these functions import it and run in a thread.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Mapping

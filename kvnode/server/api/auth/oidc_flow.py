@@ -1,7 +1,5 @@
 """The two steps of an OIDC login, with their requests to the provider."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

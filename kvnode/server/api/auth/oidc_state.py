@@ -5,8 +5,6 @@ callers cannot use up memory or disk space. The state is a Fernet token, which i
 and dated. Its key is derived from the auth method's client secret and salt, which every node has.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import urlsafe_b64encode
 from hashlib import sha256

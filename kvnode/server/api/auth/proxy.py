@@ -5,8 +5,6 @@ internal provider. aiohttp's ``trust_env`` is not used, because it would also se
 ``~/.netrc``.
 """
 
-from __future__ import annotations
-
 from urllib.parse import urlsplit
 from urllib.request import getproxies_environment, proxy_bypass
 

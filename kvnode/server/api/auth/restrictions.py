@@ -8,8 +8,6 @@ the servers, so that a rolling change tightens an agent with its first server an
 A new server that does not say whether it has ACLs follows the same rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 

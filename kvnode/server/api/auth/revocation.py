@@ -5,8 +5,6 @@ timer compares the rows behind each of their tokens with the last known versions
 logins, concern other tokens and wake no request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final

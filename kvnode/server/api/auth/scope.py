@@ -1,7 +1,5 @@
 """Gives each caller its own namespace of idempotency keys."""
 
-from __future__ import annotations
-
 import json
 from hashlib import blake2b
 

@@ -1,7 +1,5 @@
 """The selectors of binding rules: filter expressions that are evaluated on an identity."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import Final

@@ -1,7 +1,5 @@
 """Verifies a Kubernetes service account token with the API server's TokenReview API."""
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import urlsafe_b64decode

@@ -1,7 +1,5 @@
 """Names the user behind a token, for sharing a node's capacity."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from hashlib import blake2b

@@ -9,8 +9,6 @@ registered again under new IDs, and nothing would deregister the old ones.
 The cluster's own node is treated like a member, but is restored whole into a cluster that lacks it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kvnode.server.api.backup.archive import LoadedArchive

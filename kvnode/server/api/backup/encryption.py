@@ -4,8 +4,6 @@ In age's terms, a *recipient* is a public key and an *identity* is a private key
 pyrage's. It is imported on first use, so that it does not slow down other commands.
 """
 
-from __future__ import annotations
-
 import io
 import re
 from collections.abc import Iterator, Sequence

@@ -5,8 +5,6 @@ fencing tokens. Another cluster cannot recognize them, so it continues above all
 older than its history, and a feed that resumes from one gets ``Compacted``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

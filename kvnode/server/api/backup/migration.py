@@ -3,8 +3,6 @@
 Everything happens before the rows are staged, so the log entries are those of any other restore.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

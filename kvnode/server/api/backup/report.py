@@ -1,7 +1,5 @@
 """The options, the result and the errors of a restore."""
 
-from __future__ import annotations
-
 from typing import Final, Literal, NamedTuple
 
 from kvnode.errors import KvnodeError

@@ -1,7 +1,5 @@
 """Runs a restore: stages every record of an archive, and switches to them at one index."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing

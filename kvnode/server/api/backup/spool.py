@@ -1,7 +1,5 @@
 """Frees the disk space of an uploaded archive while its content is staged."""
 
-from __future__ import annotations
-
 import io
 import mmap
 from contextlib import suppress

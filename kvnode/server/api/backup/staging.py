@@ -1,7 +1,5 @@
 """Proposes the entries of one restore, and retries them while leaders change."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections import deque

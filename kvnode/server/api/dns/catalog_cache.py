@@ -4,8 +4,6 @@ Reading a service with thousands of instances takes too long for one event-loop 
 continues in later ones. Meanwhile, queries get the previous result, or wait if that is too old.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterable

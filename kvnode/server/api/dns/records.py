@@ -1,7 +1,5 @@
 """Converts the addresses and metadata of nodes and service instances to resource records."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final

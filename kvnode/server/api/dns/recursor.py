@@ -1,7 +1,5 @@
 """Forwards queries for external names to upstream DNS servers, and resolves the targets of aliases."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import struct

@@ -1,7 +1,5 @@
 """The DNS server: receives queries, and serves them from the zone or forwards them upstream."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

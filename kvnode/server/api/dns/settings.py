@@ -1,7 +1,5 @@
 """Settings of the DNS server."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kvnode.server.config import Config

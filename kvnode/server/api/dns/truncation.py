@@ -1,7 +1,5 @@
 """Picks a random subset of records that fits into a response, following Consul's truncation rules."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple

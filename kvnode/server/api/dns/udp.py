@@ -5,8 +5,6 @@ discard the response. asyncio's datagram transports do not expose the destinatio
 module uses ``recvmsg`` and ``sendmsg``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

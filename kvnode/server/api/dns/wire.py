@@ -8,8 +8,6 @@ with both.
 Names are held in wire format, without compression pointers.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ The names are Consul's. Unlike in Consul, a response has only records of the req
 means that no name exists at or below the queried one (RFC 8020).
 """
 
-from __future__ import annotations
-
 import random
 import re
 import struct

@@ -1,7 +1,5 @@
 """Admission control: limits on connections, requests, and buffered request and response bytes (RC-67)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

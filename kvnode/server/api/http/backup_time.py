@@ -1,7 +1,5 @@
 """Tracks the time of the last successful backup, and exports it as a metric."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

@@ -18,8 +18,6 @@ linearizable query then repeats its read, which fails unless a leader is back in
 stale query returns the current state, with headers that show its age.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import defaultdict, deque

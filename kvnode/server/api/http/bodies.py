@@ -1,7 +1,5 @@
 """Bodies that are not held in memory as a whole: chunked responses, and uploads spooled to a file."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """The dependencies that the agent passes to the HTTP server: the replica, the settings and a few hooks."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -20,8 +20,6 @@ Consul's clients depend on these responses:
 - ``X-Consul-Index`` on every read of keys and sessions: py-consul raises an error without it.
 """
 
-from __future__ import annotations
-
 import structlog
 
 from kvnode import errors

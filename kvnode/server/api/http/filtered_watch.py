@@ -1,7 +1,5 @@
 """Applies a token's ACLs to the watch of a blocking query."""
 
-from __future__ import annotations
-
 from kvnode.server.api.auth.audit import Caller
 from kvnode.server.api.auth.enforcer import AccessControl
 from kvnode.server.api.http.operations import ChangedSince, Listing, WatchCondition

@@ -1,7 +1,5 @@
 """Ends a stream when its token no longer has the permissions of its route."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing

@@ -5,8 +5,6 @@ The key is replicated together with a hash of the request, and the store retains
 after a leader change or a restart. A different request with the same key is rejected with 422.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from hashlib import blake2b

@@ -4,8 +4,6 @@ Each one must declare whether it ``selects``. A recursive delete, copy or purge 
 ignoring one would change more keys than the client meant.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.common.gocompat.go_text import INT64_MAX, parse_duration_ns

@@ -3,8 +3,6 @@
 Entries are formatted by hand, because this is the node's hottest serialization path.
 """
 
-from __future__ import annotations
-
 from binascii import b2a_base64
 from time import gmtime
 from typing import Final

@@ -5,8 +5,6 @@ parsing. Parsing a large body takes tens of milliseconds, which a token without 
 not be able to cause. Small bodies skip this check, so that their errors remain the same as Consul's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -4,8 +4,6 @@ A read whose response does not fit is discarded, and repeated once memory is res
 be repeated, so memory for its largest possible result is reserved before it is proposed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -4,8 +4,6 @@ This module does not depend on a server library. A ``Response`` holds its header
 the fast path only concatenates them, and the aiohttp server splits them with ``header_pairs``.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from http import HTTPStatus

@@ -5,8 +5,6 @@ several microseconds. So ``request_counters`` does the counting, and the library
 output.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterable, Iterator, Mapping

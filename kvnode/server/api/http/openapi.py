@@ -5,8 +5,6 @@ silently empty. A response therefore describes only its usual body. The others a
 which generators ignore, under the parameter or the path suffix that selects them.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import re

@@ -8,8 +8,6 @@ The classes that every get and put creates are not named tuples, which are seven
 when compiled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, final

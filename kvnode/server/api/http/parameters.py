@@ -4,8 +4,6 @@ This module has the parameters that several routes share. Those of keys are in `
 others are in their route's module.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol, final

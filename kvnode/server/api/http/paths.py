@@ -5,8 +5,6 @@ segment. A path that is not normalized is redirected, with 301 for GET and HEAD.
 because most clients drop the method and the body after a 301.
 """
 
-from __future__ import annotations
-
 import posixpath
 from html import escape
 from typing import Final

@@ -1,7 +1,5 @@
 """The query options that every read under ``/v1`` shares."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

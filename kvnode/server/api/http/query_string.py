@@ -1,7 +1,5 @@
 """Parses and encodes query strings as Go does."""
 
-from __future__ import annotations
-
 from urllib.parse import urlencode
 
 from kvnode.server.api.http.paths import unquote

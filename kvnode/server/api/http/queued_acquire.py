@@ -4,8 +4,6 @@ A request either acquires the key on arrival, or waits and then returns false. O
 acquires it, so a client that was killed or paused during its wait is never given the lock.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final

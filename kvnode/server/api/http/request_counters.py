@@ -1,7 +1,5 @@
 """Counts responses and their latencies. ``metrics`` exports them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.common.process.histogram import Histogram

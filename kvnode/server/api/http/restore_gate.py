@@ -5,8 +5,6 @@ backup of the empty store would become the newest one. The node stays ready, bec
 through the same Service, and because Helm and Argo CD start the restore only when the pods are ready.
 """
 
-from __future__ import annotations
-
 from kvnode.server.api.http.route_checks import with_check
 from kvnode.server.api.http.router import Route
 from kvnode.server.replication.replica.facade import ReplicaFacade

@@ -1,7 +1,5 @@
 """Makes a route depend on a state of the node that can change while it runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from inspect import iscoroutinefunction
 from typing import Any

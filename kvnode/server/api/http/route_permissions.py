@@ -5,8 +5,6 @@ because reads see an ACL-filtered store and each command is authorized separatel
 (``kvnode.server.api.auth.enforcer``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from kvnode.server.api.http.operations import Request

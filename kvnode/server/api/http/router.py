@@ -5,8 +5,6 @@ OPTIONS, 404, 405 and unsupported parameters (``unimplemented_options``) are han
 is read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable
 from enum import Enum
 from functools import partial

@@ -4,8 +4,6 @@ The fast path calls ``Runner.dispatch``, which works with callbacks and normally
 ``Runner.run`` does the same as a coroutine.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial

@@ -1,7 +1,5 @@
 """Holds the output of a stream until its client reads it, without copying bytes that streams share."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from typing import Final

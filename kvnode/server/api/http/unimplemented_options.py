@@ -10,8 +10,6 @@ response names it in ``X-Kvnode-Ignored-Parameters``. It is rejected if ignoring
 A route declares the last two in ``Route.rejects``. Where they vary by request, the handler calls ``reject``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

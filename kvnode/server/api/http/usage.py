@@ -1,7 +1,5 @@
 """Accounts for the use of a node by token and by address, so that overload affects its largest user first."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import islice
 from typing import Final, NamedTuple, final

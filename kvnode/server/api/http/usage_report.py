@@ -1,7 +1,5 @@
 """Summarizes a node's usage tables, and combines the summaries of several nodes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from heapq import nlargest

@@ -1,7 +1,5 @@
 """Warns about rules that are valid, but probably do not match what their author expects."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from itertools import permutations

@@ -1,7 +1,5 @@
 """Decides whether the rules of a token allow an access."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """The errors for denied requests. They must not be compiled, because their base class is interpreted."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from kvnode.errors import PermissionDenied, Reason

@@ -9,8 +9,6 @@ return. Code that computes a status or skips a write must authorize the request 
 ``unfiltered_catalog``.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing

@@ -1,13 +1,11 @@
 """Looks up tokens, policies and roles in the store, and resolves a token's rules."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Sequence
 from threading import Lock
-from typing import Final, TypeVar
+from typing import Final
 
 from kvnode.common.gocompat.go_text import quote
 from kvnode.common.scheduling.steps import finish
@@ -18,6 +16,7 @@ from kvnode.server.core.acl.models import (
     SECRET,
     AuthMethod,
     BindingRule,
+    Document,
     Grants,
     Policy,
     Role,
@@ -39,9 +38,6 @@ from kvnode.server.core.acl.templates import TEMPLATES, expand, is_built_in, is_
 from kvnode.server.core.store.acl_indexes import IndexedRows, Indexing, Summary
 from kvnode.server.core.store.commands.acl import AclRow, read_acl_row, read_acl_rows
 from kvnode.server.core.store.engine import RowSource
-
-D = TypeVar("D", Token, Policy, Template, Role, AuthMethod, BindingRule)
-N = TypeVar("N", Policy, Role)
 
 
 def _rules_for_everything(access: str) -> str:
@@ -208,7 +204,7 @@ def _identity_rules(grants: Grants, datacenter: str) -> Iterator[Rule]:
             yield Rule("node", name, False, Access.WRITE)
 
 
-def find(source: RowSource, kind: type[D], row_id: str) -> D | None:  # noqa: UP047
+def find[D: Document](source: RowSource, kind: type[D], row_id: str) -> D | None:
     """Return the object of a kind with this ID, or None. A token's ID is its accessor."""
     row = read_acl_row(source.get, KINDS[kind], row_id)
     return None if row is None else from_row(kind, row)
@@ -234,7 +230,7 @@ def find_template(source: RowSource, name: str) -> Template | None:
     return TEMPLATES.get(name) if is_built_in(name) else find(source, Template, name)
 
 
-def find_all(source: RowSource, kind: type[D], since: str = "") -> Iterator[D]:  # noqa: UP047
+def find_all[D: Document](source: RowSource, kind: type[D], since: str = "") -> Iterator[D]:
     """Yield the objects of a kind in ID order, starting at the ID ``since``."""
     for row in read_acl_rows(source, KINDS[kind], since):
         yield from_row(kind, row)
@@ -253,7 +249,7 @@ _BY_METHOD: Final = Indexing(
 )
 
 
-def find_named(source: IndexedRows, kind: type[N], name: str) -> N | None:  # noqa: UP047
+def find_named[N: (Policy, Role)](source: IndexedRows, kind: type[N], name: str) -> N | None:
     """Return the policy or role with a name, including the built-in policies."""
     for policy in built_in_policies(source):
         if policy.name == name and isinstance(policy, kind):

@@ -1,17 +1,13 @@
 """The ACL objects, and their encoding as JSON documents in the rows of ``store.commands.acl``."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime
 from hashlib import sha256
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from kvnode.errors import CorruptLog
 from kvnode.server.core.features import Feature
 from kvnode.server.core.store.commands.acl import AclPut, AclRow
-
-D = TypeVar("D", "Token", "Policy", "Template", "Role", "AuthMethod", "BindingRule")
 
 ANONYMOUS: Final = "anonymous"
 """The secret of the anonymous token."""
@@ -156,7 +152,7 @@ class BindingRule(NamedTuple):
 
 
 Document = Policy | Template | Role | Token | AuthMethod | BindingRule
-KINDS: Final[dict[type[Document], str]] = {
+KINDS: Final[dict[type, str]] = {
     Policy: "policy",
     Template: TEMPLATED,
     Role: "role",
@@ -191,7 +187,7 @@ def to_document(value: Document) -> bytes:
     return json.dumps(non_empty, separators=(",", ":"), sort_keys=True).encode()
 
 
-def from_row(kind: type[D], row: AclRow) -> D:  # noqa: UP047
+def from_row[D: Document](kind: type[D], row: AclRow) -> D:
     """Decode a row. Fields that this version does not know are ignored.
 
     Raises:

@@ -1,7 +1,5 @@
 """Authorizes transactions and the IDs of registrations, filters results, and handles missing targets."""
 
-from __future__ import annotations
-
 from itertools import compress
 from typing import Final
 

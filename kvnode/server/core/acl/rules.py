@@ -9,8 +9,6 @@ Objects are decoded as tuples of pairs, never as dicts, because a dict would dro
 several equal keys, and a deny with them.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

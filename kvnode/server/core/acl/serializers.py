@@ -1,7 +1,5 @@
 """Converts ACL objects to JSON, with Consul's fields in Consul's order."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Callable

@@ -5,8 +5,6 @@ Acquiring is restricted as well as destroying, because a foreign key would other
 owner, who could no longer destroy it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.server.core.acl.authorizer import Authorizer

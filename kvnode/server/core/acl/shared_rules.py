@@ -3,8 +3,6 @@
 This module stays interpreted, because compiled classes do not support weak references.
 """
 
-from __future__ import annotations
-
 from typing import Final
 from weakref import WeakValueDictionary, finalize
 

@@ -4,8 +4,6 @@ A node parses and merges all of them when it first sees the token, so the sum ma
 sum can also grow when one of them is updated.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from functools import lru_cache

@@ -7,8 +7,6 @@ A name cannot widen a rule, for three reasons: it is substituted after parsing, 
 characters, and in a prefix it is followed by a character that no name contains.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -4,8 +4,6 @@ Each function returns equal values only for tokens that see the same items and t
 reads no rows, so the functions that share it also audit its default accesses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from itertools import islice
 from typing import Final

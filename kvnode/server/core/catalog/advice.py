@@ -1,7 +1,5 @@
 """The warnings and findings for clients that were written for an agent of their own (decision 0018)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.server.core.catalog.findings import SUBJECT, Finding, quoted

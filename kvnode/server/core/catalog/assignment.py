@@ -4,8 +4,6 @@ Every server computes the same assignment from the leader's list. When a server 
 checks move. Servers of different versions must agree, so the hash must not change without a feature level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import blake2b
 

@@ -3,8 +3,6 @@
 A check's modify index cannot serve instead, because it also advances with the check's output.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterable
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Parsing, the accepted fields, filters, responses, archives and the assignment of
 from ``KINDS``. TTL and script checks store no target, so they are not listed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from enum import Enum, auto
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ covers all routes, and the requests that followers forward. The leader's own wri
 node (``registrar``) do not pass through here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -4,8 +4,6 @@
 it, never silently ignored. The public functions raise ``InvalidDefinition`` for an invalid request.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterator

@@ -10,8 +10,6 @@ case and underscores, since clients send both ``EnableTagOverride`` and ``enable
 A request that deletes a whole node or all keys accepts no unknown field (``reject_unknown``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from difflib import get_close_matches
 from typing import Any, Final, NamedTuple

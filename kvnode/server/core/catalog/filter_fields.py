@@ -5,8 +5,6 @@ A filter is checked against the schema before any data is read, so an invalid se
 reported even if there is nothing to filter. The behavior and error messages match Consul's.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from enum import Enum

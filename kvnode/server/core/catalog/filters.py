@@ -14,8 +14,6 @@ A filter is evaluated on the JSON of each response item, so selectors use the re
 in Go, and run in linear time. ``kvnode.common.limits`` limits their size and the cost per item.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, Final

@@ -4,8 +4,6 @@ Those need only ``operator:read``. A finding therefore keeps the ID or key that 
 text, and the node that serves the reader inserts it if the reader's token may read it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import defaultdict

@@ -9,8 +9,6 @@ Data from older versions may exceed the limits already. A write is rejected only
 that is above its limit afterwards, so such data can still be updated, reduced and deleted.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import NamedTuple

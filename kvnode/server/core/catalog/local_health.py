@@ -4,8 +4,6 @@ Without a leader, no result can be written and no TTL expires. The agent API rep
 with these results applied, so that a load balancer that polls it still notices a failed service.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import NamedTuple

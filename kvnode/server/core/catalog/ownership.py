@@ -27,8 +27,6 @@ receives it (case 3). A heartbeat to n1's address updates n1's instance (case 2)
 address contains neither.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable
 from enum import Enum, auto

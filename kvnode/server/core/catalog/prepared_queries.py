@@ -7,8 +7,6 @@ A query that is bound to a session disappears when the session is invalidated. I
 lazily, when other queries are created.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Parses and validates the definitions of prepared queries, as Consul does."""
 
-from __future__ import annotations
-
 from kvnode.common import limits
 from kvnode.common.gocompat.go_json import JsonFields, load
 from kvnode.common.gocompat.go_text import parse_duration_ns

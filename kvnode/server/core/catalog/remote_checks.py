@@ -5,8 +5,6 @@ registration is rejected if its target is evidently such an address. Otherwise i
 each connection is tested after names and redirects have been resolved (``agent.checks.dialer``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import ip_network
 from typing import Final

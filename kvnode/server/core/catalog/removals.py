@@ -1,7 +1,5 @@
 """Remembers the IDs that were recently deregistered from this node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import blake2b
 from typing import Final

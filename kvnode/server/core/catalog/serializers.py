@@ -1,7 +1,5 @@
 """Encodes nodes, services and checks as Consul's JSON. The order of the fields is part of the API."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 

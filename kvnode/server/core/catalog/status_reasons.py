@@ -1,7 +1,5 @@
 """Explains a check's status for the log. It never quotes the output, which may contain URLs and secrets."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds the record that a request to the agent API is about, also outside its scope (decision 0018)."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final, NamedTuple
 

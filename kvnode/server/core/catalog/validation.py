@@ -1,7 +1,5 @@
 """Validates a node, service or check on its own: its size, its names, and reserved IDs."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.common import limits

@@ -5,8 +5,6 @@ commits as soon as it is appended, and is rolled back with the log. Joint consen
 because the majorities of two memberships that differ by one voter always overlap.
 """
 
-from __future__ import annotations
-
 from kvnode.errors import MembershipRefused, NotLeader
 from kvnode.server.core.raft import election
 from kvnode.server.core.raft.core import Core

@@ -4,8 +4,6 @@ The parts of the protocol (``election``, ``replication``, ``read_index``, ``leas
 functions over this state, so each can be read alongside its section of the paper.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Leader election, pre-vote, check quorum and leadership transfer (Raft §5.2, thesis §3.4, §3.10, §9.6)."""
 
-from __future__ import annotations
-
 from kvnode.server.core.raft import replication
 from kvnode.server.core.raft.core import Core
 from kvnode.server.core.raft.messages import (

@@ -14,8 +14,6 @@ The core measures time in ticks, which can be late but never early. That is safe
 for the lease, so the leader checks the lease against a real clock (``replica.lease``).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.server.core.raft.core import Core

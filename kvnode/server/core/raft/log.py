@@ -6,8 +6,6 @@ Entries up to ``handed_index`` have been passed to the disk, and entries up to `
 synced. All retained entries are held in memory; the driver limits their size by compaction.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from operator import attrgetter

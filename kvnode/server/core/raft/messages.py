@@ -5,8 +5,6 @@ Every message starts with ``sender``, ``to`` and ``term``. Except in ``PreVote``
 (RC-2). Fields are encoded in the order in which they are declared.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from kvnode.server.core.raft.types import Entry, Index, LogId, NodeId, SnapshotMeta, Term

@@ -14,8 +14,6 @@ every ``pace`` ticks unless they are waiting for an entry (see ``hurry``). Their
 that they are not all due at the same time.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from enum import Enum
 

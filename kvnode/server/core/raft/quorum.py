@@ -1,7 +1,5 @@
 """Majority arithmetic, as pure functions."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum
 

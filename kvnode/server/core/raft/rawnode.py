@@ -14,8 +14,6 @@ Several ``Ready`` objects can be waiting for the disk; ``advance`` is called for
 write fails, the node must stop, because a node that forgets its vote is worse than a dead one (RC-8).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Any, NamedTuple, assert_never

@@ -14,8 +14,6 @@ A follower's request states the follower's term, which proves as much as its res
 leader that forms a majority with that follower therefore needs no round (RC-33).
 """
 
-from __future__ import annotations
-
 from kvnode.server.core.raft import replication
 from kvnode.server.core.raft.core import Core
 from kvnode.server.core.raft.quorum import has_majority

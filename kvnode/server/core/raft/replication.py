@@ -1,7 +1,5 @@
 """Log replication: sending entries, the commit rule, heartbeats and snapshots (Raft §5.3, §5.4, §7)."""
 
-from __future__ import annotations
-
 from kvnode.server.core.raft.core import Core
 from kvnode.server.core.raft.log import entry_bytes
 from kvnode.server.core.raft.messages import (

@@ -5,8 +5,6 @@ dataclasses, because one is created per record on the hot path and they are enco
 the wire and on disk.
 """
 
-from __future__ import annotations
-
 import json
 from enum import Enum, IntEnum
 from typing import NamedTuple, NewType

@@ -4,8 +4,6 @@ An index lives in memory and is not replicated state. Its first use scans the ro
 reread only those that were written since.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 

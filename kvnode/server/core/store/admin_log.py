@@ -4,8 +4,6 @@ Each kind has a ring of its own, so a flood of logins cannot push out the edit o
 one row for its bounds and one row for each change, by number, so neither writing nor reading it scans.
 """
 
-from __future__ import annotations
-
 import heapq
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The loop that applies entries to a batch. Every write on every node passes through it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from struct import error as StructError

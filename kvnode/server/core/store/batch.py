@@ -5,8 +5,6 @@ see earlier ones. The batch also tracks the digest and the counters. Nothing is 
 the store commits everything in one engine batch (RC-6), so a failed batch leaves the store unchanged.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Collection, Iterable
 from contextlib import closing

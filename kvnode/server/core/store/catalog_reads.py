@@ -5,8 +5,6 @@ instances, it reports the index at which any service last lost its last instance
 the tables.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from itertools import islice

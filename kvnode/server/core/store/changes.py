@@ -3,8 +3,6 @@
 ``Store.listeners`` maps each class to a callback that takes the class's fields as arguments.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from kvnode.server.core.store.encoding.catalog import Check, Service

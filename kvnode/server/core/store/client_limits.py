@@ -1,7 +1,5 @@
 """The records of the rate limits that operators set for single clients (see ``http.server.throttle``)."""
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final, NamedTuple
 

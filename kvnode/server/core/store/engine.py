@@ -4,8 +4,6 @@ It is implemented by ``disk.rocks.engine`` (RocksDB) and by ``tests.support.stor
 the simulator). The same contract tests run against both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
 from contextlib import closing
 from enum import Enum, auto

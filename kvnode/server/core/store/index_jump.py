@@ -8,8 +8,6 @@ queries. The history restarts there, which forces change feeds to resynchronize.
 Only formats of feature level 0 are written, so the store keeps its level.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Final
 

@@ -4,8 +4,6 @@ A record does not store when its lock was acquired. Its modify index is the late
 history leads further back if the holder has rewritten the value since.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from typing import Final

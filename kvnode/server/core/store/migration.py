@@ -5,8 +5,6 @@ sessions may still renew them at Consul, so the leader starts a session's timer 
 here, and a repeated restore may replace the keys. The key has no effect on applying entries.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.server.core.store.encoding.records import KV, decode_key, find

@@ -4,8 +4,6 @@ The history records only that an entry changed a key by a move. A move replaces 
 every key, so the names reveal those prefixes.
 """
 
-from __future__ import annotations
-
 from kvnode.common.scheduling.steps import Steps
 from kvnode.server.core.store.encoding.retention import common_prefix
 from kvnode.server.core.store.past import Instant, Past

@@ -6,8 +6,6 @@ and the keys under it are skipped. The cost of a page depends only on its size. 
 reports the index of the whole KV table: the index of the prefix would require reading every row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 from typing import Final, NamedTuple, Protocol

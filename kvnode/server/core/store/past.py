@@ -3,8 +3,6 @@
 Every result is exact. A value that was dropped or purged is reported as missing, never as absent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from functools import cached_property

@@ -10,8 +10,6 @@ Precomputation affects only timing, never the outcome. If its result is outdated
 the command is applied normally. A node that does not precompute reaches the same state.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from bisect import bisect_left
 from collections import defaultdict

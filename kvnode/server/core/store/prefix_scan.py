@@ -1,7 +1,5 @@
 """Scans the keys under a prefix, and computes the index of that read. It is compiled in a release."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from typing import Final

@@ -13,8 +13,6 @@ counts only where a move or a copy can explain it.
 The node that receives the request makes the plan, so these rules can change without a feature level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import blake2b
 from typing import Final, NamedTuple

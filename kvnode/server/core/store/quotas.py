@@ -4,8 +4,6 @@ A record holds the limits and the exact usage, which every entry updates togethe
 ``commands.base.execute`` enforces the limits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The read-only interface that the store and its ACL-filtered views share."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable
 from contextlib import closing

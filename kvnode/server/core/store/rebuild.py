@@ -5,8 +5,6 @@ lowered. A node that is short of disk space *defers* the settled keys. They stay
 after the switch, and ``move_keys`` moves them before the store uses the new engine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from typing import Final

@@ -1,7 +1,5 @@
 """The results of commands. They are identical on every node and are sent between nodes."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Any, NamedTuple
 

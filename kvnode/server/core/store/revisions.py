@@ -5,8 +5,6 @@ holds the previous record. A lookup starts at the nearest later change that is i
 current record, and follows the chain back. Deletions are always indexed, so the chain is never broken.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from kvnode.errors import CorruptLog

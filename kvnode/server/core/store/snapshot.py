@@ -9,8 +9,6 @@ Loading verifies every chunk and mark, the order, the row counts and the digest 
 meta record. An engine without that record cannot be opened as a store.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Generator, Iterable
 from contextlib import closing
 from struct import Struct

@@ -4,8 +4,6 @@ An entry can write any amount of data, for example by releasing the locks of a s
 a handler, the store spills a large batch. The handler does not notice, because its reads include the spill.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Final

@@ -1,7 +1,5 @@
 """The store, which applies committed entries to an engine. The package docstring lists its invariants."""
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from collections.abc import Callable, Sequence

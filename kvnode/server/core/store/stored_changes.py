@@ -3,8 +3,6 @@
 Unlike ``store.past``, it includes the changes that no read reaches because they await a trim.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from heapq import merge
 

@@ -5,8 +5,6 @@ leadership (RC-11, RC-69). A ``View`` is unaffected by later writes, so its read
 event loop every few rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Final

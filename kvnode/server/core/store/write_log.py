@@ -1,7 +1,5 @@
 """Reads the history by index: the writes that it has completely, their changes, and the index of a time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from heapq import merge
 from typing import NamedTuple

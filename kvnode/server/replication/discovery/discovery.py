@@ -1,7 +1,5 @@
 """Combines ``--retry-join`` and DNS, and caches the last non-empty DNS result."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final

@@ -9,8 +9,6 @@ The code allows for this behavior of real clusters and resolvers:
   resolver.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass

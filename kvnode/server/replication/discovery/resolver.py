@@ -5,8 +5,6 @@ servers, so connections to peers must query those too (RC-53). Each lookup creat
 because c-ares caches negative results.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

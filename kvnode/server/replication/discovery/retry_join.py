@@ -5,8 +5,6 @@ them, but kvnode's initial nodes must all find each other, so every address of s
 port may be Consul's gossip port; see ``kvnode.common.net.addresses.peer_address_for_serf``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Sorts seeds, the addresses that discovery returns."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

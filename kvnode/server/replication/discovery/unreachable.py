@@ -1,7 +1,5 @@
 """Logs a periodic warning for each join address that stays unreachable."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import structlog

@@ -4,8 +4,6 @@ The new content is written to a temporary file, synced and renamed, and then the
 reader, or a process that starts after a crash, sees either the old or the new content.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from kvnode.errors import CorruptLog, DiskFull

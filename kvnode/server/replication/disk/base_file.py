@@ -5,8 +5,6 @@ segment. Replacing this file makes ``compact`` and ``reset`` atomic (RC-37): fro
 below ``first_sequence`` is obsolete, even if it has not been deleted yet.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import NamedTuple
 from zlib import crc32

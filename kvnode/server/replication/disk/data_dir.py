@@ -19,8 +19,6 @@ DAMAGED         records corruption that was found at run time; see ``quarantine`
 set-aside-…/    quarantined data of a removed or corrupt node; never read again
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import uuid

@@ -18,8 +18,6 @@ Every ``OSError`` is translated here to ``DiskFailed``, with the path and the sy
 ``DiskFull`` if the disk or the quota is full.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

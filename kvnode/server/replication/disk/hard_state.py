@@ -10,8 +10,6 @@ alone cannot distinguish a lost frame from one that was never finished. Up to th
 can.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from struct import Struct
 from typing import NamedTuple

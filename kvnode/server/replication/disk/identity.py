@@ -5,8 +5,6 @@ number is incremented first thing at every start (RC-52). An unreadable or corru
 is never treated as an empty directory (RC-50).
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Updates the identity file of a running node on a worker thread."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any

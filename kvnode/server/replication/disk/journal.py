@@ -5,8 +5,6 @@ write. ``ThreadJournal`` runs it on a dedicated thread for an ``asyncio`` loop. 
 same core in virtual time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -9,8 +9,6 @@ all, a new process waits ``TAKEOVER_WAIT_S`` before it touches anything else.
 This guard cannot stop a process that is paused between a check and the following write.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -22,8 +22,6 @@ Checksums are ``crc32``. A frame header's checksum is seeded with the segment's 
 offset, so a frame at the wrong position is invalid.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from enum import IntEnum

@@ -8,8 +8,6 @@ A long read can therefore be *unpinned*: its keys are listed in memory, the iter
 continue with lookups. That is slower, so ``replica.long_reads`` does it only when space is short.
 """
 
-from __future__ import annotations
-
 import marshal
 import zlib
 from bisect import bisect_left

@@ -1,7 +1,5 @@
 """Writes a deleted file back from a descriptor that this process still has open (RC-82)."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from typing import Final
 

@@ -5,8 +5,6 @@ in memory, and the other pages go to a file. The file has no name, so it needs n
 space is free as soon as the process exits. Unlike a second RocksDB, it needs no compaction either.
 """
 
-from __future__ import annotations
-
 import errno
 import marshal
 import tempfile

@@ -5,8 +5,6 @@ node's files in it are created with mode 0600 and its subdirectories with 0700. 
 its own files, so only their directory protects them.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 

@@ -3,8 +3,6 @@
 It holds a checksum and the common prefix of the purged keys.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Final
 from zlib import crc32

@@ -9,8 +9,6 @@ written first and moved last, so the next start completes an interrupted move. T
 directory, because repeated corruption indicates a failing disk, and more copies would fill the volume.
 """
 
-from __future__ import annotations
-
 from kvnode.errors import CorruptLog, DiskFailed
 from kvnode.server.replication.disk.atomic_file import read_bounded, write_atomically
 from kvnode.server.replication.disk.files import FileSystem

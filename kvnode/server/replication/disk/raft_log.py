@@ -4,8 +4,6 @@ This code is synchronous and is used by one thread. ``DESIGN.md`` describes the 
 each point, and ``log_format`` defines the binary format.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ checksum of an appended command continues the previous one, starting with that o
 therefore stops at a torn command, and ignores commands that belong to an earlier main file.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A running node holds its files open, so it does not notice if they are deleted, 
 to another user. Its next start would, possibly on every server at once.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 from contextlib import suppress

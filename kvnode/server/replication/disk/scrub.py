@@ -4,8 +4,6 @@ The journal thread keeps writing meanwhile. Only synced frames are read, which n
 state is left out, because it has two copies that are rewritten whenever the log becomes idle.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress

@@ -10,8 +10,6 @@ hash covers all chunks (RC-36).
     trailer  ::= 0(4) crc(4) chunks(8) data bytes(8) sha256(32)
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ The file therefore grows in advance, in small pieces, between writes. The spare 
 continue for a while on a full disk (RC-70).
 """
 
-from __future__ import annotations
-
 from kvnode.errors import DiskFull
 from kvnode.server.replication.disk.atomic_file import TEMPORARY
 from kvnode.server.replication.disk.files import File, FileSystem

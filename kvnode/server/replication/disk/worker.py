@@ -1,7 +1,5 @@
 """Runs slow jobs one at a time on a dedicated thread."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque

@@ -4,8 +4,6 @@ The Secret of the ACL tokens records the release's default policy, because it ou
 volumes do. It also holds the error for pods that ``kubectl apply`` starts without waiting for the Job.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.server.replication.kubernetes.past import Past

@@ -1,7 +1,5 @@
 """The client of the Kubernetes API server. Its errors include advice for the operator."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Reads the credentials of the pod's service account. They are reread for each request."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping
 from pathlib import Path

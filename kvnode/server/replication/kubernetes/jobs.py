@@ -1,7 +1,5 @@
 """Limits the lifetime of a Job's permissions where neither Helm nor Argo CD deletes them."""
 
-from __future__ import annotations
-
 from kvnode.server.replication.kubernetes.api import ApiServer
 
 

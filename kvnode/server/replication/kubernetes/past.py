@@ -4,8 +4,6 @@ Helm and Argo CD run the Job before they change the StatefulSet, so its template
 ``kubectl apply`` changes the StatefulSet first, and only its revisions describe them.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple

@@ -4,8 +4,6 @@ A node that presents a secret cannot connect to one that has none. So the line f
 is removed only after every member presents the secret (``docs/operations/tls.md``).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final

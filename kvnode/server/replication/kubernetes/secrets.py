@@ -4,8 +4,6 @@ A Job runs this code; nodes never do. An existing Secret is never replaced, but 
 about to expire is renewed under the same CA.
 """
 
-from __future__ import annotations
-
 import base64
 import datetime
 import uuid

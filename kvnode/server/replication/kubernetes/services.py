@@ -4,8 +4,6 @@ A Service with a load balancer or external IPs yields those addresses, with the 
 other Service yields its ready pods, with their own ports.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple

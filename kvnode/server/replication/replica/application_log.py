@@ -5,8 +5,6 @@ leader logs its effects, even if it has stepped down since. A line therefore app
 not at all if that process ends before it applies the entry.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict, deque
 from collections.abc import Callable, Hashable

@@ -1,7 +1,5 @@
 """Wakes the background tasks that follow the store, so that they need not poll an idle node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 

@@ -9,8 +9,6 @@ From feature level 2 on, the leader prefixes each command in the log with its wa
 shows that time, and the countdown of a key's TTL starts at it.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgpack

@@ -18,8 +18,6 @@ The driver knows only ``RequestFlow`` and ``StateMachine``. Other components lea
 membership or an accepted snapshot through ``NodeEvents``.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from functools import partial

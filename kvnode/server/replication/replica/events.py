@@ -4,8 +4,6 @@ Listeners run synchronously, in the order of their list. ``Replica._subscribe`` 
 of effects can be read in one place. Only ``Replica.watch_members`` appends to them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvnode.server.core.raft.messages import InstallSnapshot

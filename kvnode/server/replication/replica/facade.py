@@ -4,8 +4,6 @@ No task is created per request. A request's callback is called exactly once, in 
 that determines the result, and never from within the call that submitted the request.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from enum import Enum
 from typing import Any, Final, NamedTuple, Protocol

@@ -8,8 +8,6 @@ The identity file records the index of that moment. A flag would not be enough, 
 take the store back to an earlier index.
 """
 
-from __future__ import annotations
-
 from kvnode.errors import NoLeader, Reason, cannot_serve
 from kvnode.server.replication.ports import NEVER_CAUGHT_UP
 from kvnode.server.replication.replica.node import NodeContext

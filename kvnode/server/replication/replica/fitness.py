@@ -4,8 +4,6 @@ Each server announces in its handshake whether it is unfit. If all voters are, a
 server left, so a client whose connection is closed could not return for the requests that still work.
 """
 
-from __future__ import annotations
-
 from kvnode.server.core.raft.types import NodeId
 from kvnode.server.replication.replica.isolation import Isolation
 from kvnode.server.replication.replica.membership.operation.addresses import AddressBook

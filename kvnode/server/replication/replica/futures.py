@@ -1,7 +1,5 @@
 """Adapts completion callbacks to exceptions and awaitables, for code outside the hot path."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

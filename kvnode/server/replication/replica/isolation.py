@@ -4,8 +4,6 @@ Applied entries wake blocking queries and change feeds. A node that is partition
 whose disk hangs, applies no entries, so the client would mistake the outage for an idle cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

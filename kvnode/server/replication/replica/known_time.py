@@ -5,8 +5,6 @@ the time for which it has run. That excludes a jump of its clock, and the time f
 because it cannot tell the two apart.
 """
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Tracks the last contact with the leader, for stale reads and status reports."""
 
-from __future__ import annotations
-
 from kvnode.server.replication.ports import Scheduler
 
 

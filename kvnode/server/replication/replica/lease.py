@@ -8,8 +8,6 @@ index is chosen. No other leader can have committed anything by then, and any la
 is newer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -5,8 +5,6 @@ moves along its table. An event that is missing from the current state's row is 
 (RC-75). ``DESIGN.md`` has the diagram. There is no I/O here.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final
 

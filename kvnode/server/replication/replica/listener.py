@@ -1,7 +1,5 @@
 """Receives the transport's events; implements ``kvnode.server.replication.ports.TransportHandler``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -13,8 +13,6 @@ Meanwhile the engine cannot free the data that they see. All other reads proceed
 A read that retains little is left alone, so a node with a full volume can still be backed up.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final, NamedTuple
 

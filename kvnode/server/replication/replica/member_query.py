@@ -1,7 +1,5 @@
 """Sends one request to every member, including this node, and collects the responses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

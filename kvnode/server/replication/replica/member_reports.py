@@ -1,7 +1,5 @@
 """The peer methods with which a member reports its settings and its clients; see ``member_query``."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from kvnode.server.core.features import Feature

@@ -17,8 +17,6 @@ response. mypy checks callers and handlers against the same two payload types.
 | ``decoded_by(function)`` | a response for which the function does not raise ``RemoteProtocolError`` |
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from enum import Enum, auto

@@ -4,8 +4,6 @@ A component receives a ``NodeContext`` and its few collaborators as constructor 
 driver cycle with ``wake`` and stops the node with ``fail``. Only ``driver`` knows what a cycle does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 

@@ -1,7 +1,5 @@
 """The inputs from which a node is built."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any, NamedTuple

@@ -6,8 +6,6 @@ certificate has expired. The rows therefore also contain the leader's view of th
 Also fetches the value of one key from every node, which ``/`` displays.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial

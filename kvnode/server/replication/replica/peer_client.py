@@ -1,7 +1,5 @@
 """Calls the methods of peers, and parses their responses. ``requests.service`` is the other end."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -4,8 +4,6 @@ The checks run above the replica, in ``agent.checks``, which attaches itself her
 A request names a check and never a target, so a peer can only cause probes that the catalog defines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import blake2b
 from typing import Final, NamedTuple, Protocol

@@ -4,8 +4,6 @@ A ``Replica`` holds a ``NodeContext`` (the shared context) and the ``subsystems`
 ``Replica``: each one receives the node and its collaborators as constructor arguments.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

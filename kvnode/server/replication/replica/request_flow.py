@@ -1,7 +1,5 @@
 """The Raft loop's interface to the requests of clients: writes, reads, renewals and heartbeats."""
 
-from __future__ import annotations
-
 from kvnode.server.core.raft import Ready
 from kvnode.server.replication.replica.clocks.heartbeats import Heartbeats
 from kvnode.server.replication.replica.clocks.leader_clock import LeaderClock

@@ -1,7 +1,5 @@
 """The settings of a replica: the operator's configuration, plus limits that only tests change."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kvnode.common.scheduling import budget_table

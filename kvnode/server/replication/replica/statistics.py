@@ -1,7 +1,5 @@
 """Counts leader changes and measures commit latency, for the metrics."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Builds a node's ``Status`` for operators, probes and metrics."""
 
-from __future__ import annotations
-
 from kvnode.common.conditions import Severity
 from kvnode.server.core.feature_levels import version_of
 from kvnode.server.core.raft.types import Index, Member

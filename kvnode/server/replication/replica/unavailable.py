@@ -1,7 +1,5 @@
 """The errors of a node that cannot serve a request. Clients treat all of them as a missing leader."""
 
-from __future__ import annotations
-
 from kvnode.errors import NO_LEADER, STOPPING, NoLeader, Reason, cannot_serve
 
 

@@ -15,8 +15,6 @@ Readings may be older than they seem:
   thawed node cannot know better: a backup, a restore or a change of leader may keep such a stamp.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from datetime import UTC, datetime

@@ -7,8 +7,6 @@ prefix, regardless of the number of watchers, because it is recorded per key and
 Unaffected watchers are not visited.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable
 

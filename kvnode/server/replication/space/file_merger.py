@@ -1,7 +1,5 @@
 """Decides when the engine merges its small files, each of which holds a file descriptor."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

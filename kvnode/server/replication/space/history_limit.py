@@ -7,8 +7,6 @@ A trim frees no space until a sweep has compacted its rows. The limit is therefo
 such a sweep. Otherwise the same shortfall would be subtracted at every check, until nothing is left.
 """
 
-from __future__ import annotations
-
 import math
 
 from kvnode.server.replication.space.thresholds import Thresholds

@@ -13,8 +13,6 @@ write that fails anyway.
 While writes are rejected, deletes still work, and ``reclaimer`` frees their space.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -56,8 +56,6 @@ unless they exceed 8 MiB per minute. It accepts a snapshot of 30 MiB, which leav
 discards its own state if no quorum relies on it, because both together would leave less than 128 MiB.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final, NamedTuple
 

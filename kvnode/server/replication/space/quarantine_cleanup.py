@@ -13,8 +13,6 @@ One directory always remains, even if empty. It shows that the volume belonged t
 must not bootstrap another one.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import shlex

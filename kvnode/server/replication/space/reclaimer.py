@@ -1,7 +1,5 @@
 """Decides when to free the disk space of overwritten and deleted data (RC-70)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ attempt fills its volume for a moment, and a write in that moment stops the proc
 a strain, because a trickle of small entries causes hardly any compactions.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.server.replication.space.thresholds import Thresholds

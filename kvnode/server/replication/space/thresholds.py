@@ -1,7 +1,5 @@
 """The table of all disk-space thresholds. No other module computes a value from the reserve."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _RESERVE_BYTES_MAX: Final = 256 << 20

@@ -1,7 +1,5 @@
 """The data volume of a node, as the agent or the simulator provides it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

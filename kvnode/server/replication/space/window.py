@@ -4,8 +4,6 @@ A measurement of the volume does not show the entries that wait to be saved or a
 follows the free space, one burst of them could exceed the whole reserve.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from kvnode.server.core.wire_limits import ENTRY_OVERHEAD

@@ -1,7 +1,5 @@
 """Rules for accepting a connection. Each end applies them to the other's ``Hello``. No I/O."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

@@ -9,8 +9,6 @@ field to a message, append it and assign a new tag.
 msgpack.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, get_type_hints
 

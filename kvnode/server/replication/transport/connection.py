@@ -4,8 +4,6 @@ It is an ``asyncio.Protocol``, so that the hot path needs no task or queue per m
 tracks its peer and its lane, and passes the contents of frames to its ``ConnectionOwner``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 from collections.abc import Callable, Mapping

@@ -4,8 +4,6 @@ Addresses move between nodes, so names are resolved on every attempt and the nod
 the expected one (RC-53). While a name does not resolve, the address at which it last worked is tried.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

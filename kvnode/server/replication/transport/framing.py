@@ -6,8 +6,6 @@ frame size, array length and nesting depth. A violation raises ``RemoteProtocolE
 connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

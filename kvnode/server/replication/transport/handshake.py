@@ -6,8 +6,6 @@ open connections when it changes, for example after it gets a cluster id, and th
 (``admission``).
 """
 
-from __future__ import annotations
-
 from enum import Enum, IntEnum
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Transport counters, and a rate limiter for log lines."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Container
 from dataclasses import dataclass, field

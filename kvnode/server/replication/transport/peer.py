@@ -4,8 +4,6 @@ Each lane has one long-lived task, and no task is started per message. A lane is
 connection that has completed the handshake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Coroutine

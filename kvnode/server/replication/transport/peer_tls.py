@@ -6,8 +6,6 @@ requires the name that it dialed, and the listener requires the dialer's adverti
 certificates cannot list the addresses, both require ``tls_server_name`` instead.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 Any client that can reach the port can trigger these events, so logging is rate limited per peer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

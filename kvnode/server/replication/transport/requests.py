@@ -1,7 +1,5 @@
 """Pending requests of one connection, in both directions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -6,8 +6,6 @@ neither occupies the loop's thread pool nor delays process exit. Concurrent look
 thread, and the number of threads is limited.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -26,8 +26,6 @@ Without TLS the secret protects only the handshake. An attacker who can modify p
 later frames.
 """
 
-from __future__ import annotations
-
 import hmac
 import secrets as system
 from enum import StrEnum

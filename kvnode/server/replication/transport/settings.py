@@ -1,7 +1,5 @@
 """Limits and timeouts of the transport. The defaults suit nodes in one data center."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kvnode.server.core.wire_limits import ADDRESS_REQUESTS_MAX, FRAME_BYTES_MAX, UNSENT_BYTES_MAX

@@ -16,8 +16,6 @@ If chunks queue up in front of the network, the sender compresses them (DEFLATED
 network, compressing would take longer than sending.
 """
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections import deque

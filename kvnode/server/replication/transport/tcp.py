@@ -4,8 +4,6 @@ This module enforces the limits and decides which Raft messages are delivered. `
 which nodes may connect, ``connection`` handles the bytes, and ``peer`` handles reconnecting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Coroutine, Mapping, Sequence

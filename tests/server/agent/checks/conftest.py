@@ -1,7 +1,5 @@
 """Targets for probes, and a runner on an in-process replica."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """Real replicas and check runners on virtual time, whose probes reach simulated instances."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from functools import partial

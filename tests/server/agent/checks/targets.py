@@ -1,7 +1,5 @@
 """Checks, and a server for them to probe."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Alias checks follow the worst check of their target."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.agent.checks.runner import CheckRunner

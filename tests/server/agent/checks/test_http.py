@@ -1,7 +1,5 @@
 """HTTP probes against real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 

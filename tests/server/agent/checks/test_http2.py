@@ -1,7 +1,5 @@
 """gRPC and HTTP/2 ping probes against the reference implementation of gRPC."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

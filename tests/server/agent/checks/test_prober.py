@@ -1,7 +1,5 @@
 """TCP and UDP probes, and the failures that all types of probe share."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Results that cannot be written immediately."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import NoLeader

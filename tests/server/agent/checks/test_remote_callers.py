@@ -1,7 +1,5 @@
 """A caller on another host cannot make a node probe its loopback or link-local addresses."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

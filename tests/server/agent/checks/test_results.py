@@ -1,7 +1,5 @@
 """The thresholds at which results change a check's status."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.agent.checks.results import ProbeResult, ResultCounter

@@ -1,7 +1,5 @@
 """Which checks run, when they run, and which results are written."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Script checks follow Consul's exit codes, timeout and output limit, and come only from files."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The limit on concurrent probes, and how it treats hanging ones."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

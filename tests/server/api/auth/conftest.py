@@ -1,7 +1,5 @@
 """A node with ACLs in this process."""
 
-from __future__ import annotations
-
 from tests.support.acl.client import acl_client
 from tests.support.acl.logins import serve
 from tests.support.server import start

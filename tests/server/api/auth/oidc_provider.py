@@ -1,7 +1,5 @@
 """An OpenID Connect provider whose responses a test can falsify. The UI's tests use an independent one."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from base64 import b64encode, urlsafe_b64encode

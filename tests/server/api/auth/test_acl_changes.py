@@ -1,7 +1,5 @@
 """The record of administrative changes names each author, holds no secret, and obeys the ACLs."""
 
-from __future__ import annotations
-
 import json
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """The default token and the DNS token can be replaced at run time, and persisted."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

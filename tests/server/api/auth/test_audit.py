@@ -1,7 +1,5 @@
 """The audit log names the token, the permission, the client address and the route."""
 
-from __future__ import annotations
-
 import json
 import time
 

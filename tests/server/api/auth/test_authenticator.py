@@ -1,7 +1,5 @@
 """Logins with providers that are misconfigured, down or broken, and with malformed tokens."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

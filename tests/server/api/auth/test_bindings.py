@@ -1,7 +1,5 @@
 """Selectors and bind names. The same tables run against kvnode and against a real Consul."""
 
-from __future__ import annotations
-
 import json
 import uuid
 

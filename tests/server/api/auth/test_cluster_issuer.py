@@ -1,7 +1,5 @@
 """Logins with service account tokens, against an API server with Kubernetes' default permissions."""
 
-from __future__ import annotations
-
 import ssl
 
 import jwt

@@ -1,7 +1,5 @@
 """``/usage/denials`` lists every client that the default policy ``deny`` would reject, and no other."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

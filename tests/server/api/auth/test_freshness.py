@@ -1,7 +1,5 @@
 """How long a node without a leader authorizes ``?stale`` reads with its local ACLs."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """A row that a token may not read is not treated as a row that does not exist."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """No response depends on keys that the token may not read, and "denied" differs from "empty"."""
 
-from __future__ import annotations
-
 import json
 import random
 

@@ -1,7 +1,5 @@
 """The JWKS cache, with a controlled clock and issuer."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """``?keep-management`` stops the change that would leave no management token, and no other."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """OIDC logins through the HTTP API, and the person's name in the history and the audit log."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Binding rules that select groups by a pattern, and the explanation of a login."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

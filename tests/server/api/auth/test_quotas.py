@@ -1,7 +1,5 @@
 """Quotas and the usage of keys, through the HTTP API of a node with ACLs."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

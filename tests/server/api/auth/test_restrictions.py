@@ -1,7 +1,5 @@
 """The restrictions that an agent takes from its servers, and their effect on a running HTTP server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

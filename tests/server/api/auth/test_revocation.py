@@ -1,7 +1,5 @@
 """Streams and blocking queries end when their token loses its rights, although no data changes."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace

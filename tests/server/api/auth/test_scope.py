@@ -1,7 +1,5 @@
 """Idempotency keys belong to their caller, and retries still find their first attempt."""
 
-from __future__ import annotations
-
 import msgpack
 
 from kvnode.server.api.auth.scope import idempotency_scope

@@ -1,7 +1,5 @@
 """With ``acl_protect_sessions``, the keys that a session holds decide who may destroy it or lock with it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

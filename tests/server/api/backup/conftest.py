@@ -1,7 +1,5 @@
 """Nodes with ACLs whose replica is at a chosen feature level."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

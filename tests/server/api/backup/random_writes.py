@@ -1,7 +1,5 @@
 """Seeded random requests for every route that stores something, and a dump of all that they stored."""
 
-from __future__ import annotations
-
 import base64
 import json
 import time

@@ -1,7 +1,5 @@
 """Fills, saves and restores a single-node cluster."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable
 from typing import Any

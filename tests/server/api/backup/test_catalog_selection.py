@@ -1,7 +1,5 @@
 """The services of members belong to their agents, at every feature level."""
 
-from __future__ import annotations
-
 import gzip
 from typing import Any
 

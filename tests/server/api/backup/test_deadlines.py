@@ -1,7 +1,5 @@
 """A restore keeps the deadlines of keys, as far as no single clock decides them."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

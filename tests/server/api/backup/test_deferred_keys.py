@@ -1,7 +1,5 @@
 """Deferred keys of a restore are moved between real RocksDB engines, also across a crash."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 from pathlib import Path

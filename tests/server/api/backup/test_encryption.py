@@ -1,7 +1,5 @@
 """Key files, and streams in the age format."""
 
-from __future__ import annotations
-
 import errno
 import io
 import random

@@ -1,7 +1,5 @@
 """A new cluster never reissues the indexes of the cluster whose archive it restores (RC-81)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import Compacted

@@ -1,7 +1,5 @@
 """The number of records in an archive is not limited by a node's memory."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A restore for a migration differs from a plain one in its keys, ACLs, sessions and indexes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Everything that a restore leaves out is named, and nothing is left out because of its size."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A restore at feature level 2 replaces every kind of record at one index, or none."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import threading

@@ -1,7 +1,5 @@
 """Everything that the API accepts, or accepted in an earlier release, can be saved and restored."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An uploaded archive shrinks during its last pass, and not before."""
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Queries a DNS server with dnspython, which parses responses strictly."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import dns.message

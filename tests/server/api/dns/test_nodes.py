@@ -1,7 +1,5 @@
 """DNS on real nodes: it keeps working without a leader, and a port that is in use does not stop a node."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """The addresses of reverse lookups."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 
 import pytest

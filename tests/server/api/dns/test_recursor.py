@@ -1,7 +1,5 @@
 """Forwarding to an upstream server that dnspython implements."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

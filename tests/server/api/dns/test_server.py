@@ -3,8 +3,6 @@
 ``tests/suites/conformance/test_dns_against_consul.py`` compares the content of responses with Consul's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """``getaddrinfo`` resolves services. Runs in a network namespace, so that DNS can use port 53."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """DNS responses over TCP, which may hold thousands of records."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """The UDP listener: source addresses and its time budget."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import closing

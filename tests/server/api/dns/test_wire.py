@@ -1,7 +1,5 @@
 """EDNS and the size of responses, validated with dnspython."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import dns.edns

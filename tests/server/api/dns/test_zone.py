@@ -1,7 +1,5 @@
 """Names, record types and negative responses, validated with dnspython."""
 
-from __future__ import annotations
-
 import dns.name
 import pytest
 from dns import rcode, rdatatype

@@ -1,7 +1,5 @@
 """Runs a DNS server, and fills its catalog."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

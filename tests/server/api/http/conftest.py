@@ -1,7 +1,5 @@
 """Fixtures that run a node's HTTP server in this process, with settings chosen by the test."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.server import node, short_linger, start

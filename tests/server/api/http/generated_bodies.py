@@ -4,8 +4,6 @@ A body starts as a small valid example, so that it gets past the validation of r
 three places that the schema describes are inflated, which also produces products of sizes.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 import random

@@ -1,7 +1,5 @@
 """The metric with the time of the last successful backup."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

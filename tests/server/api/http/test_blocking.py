@@ -1,7 +1,5 @@
 """Blocking queries are cheap, and are dropped when their client disconnects (RC-65, RC-67)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

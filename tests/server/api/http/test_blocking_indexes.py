@@ -1,7 +1,5 @@
 """On every blocking route, a changed body has a higher index and wakes its watchers (RC-64, RC-65)."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """A blocking query is confirmed once, by a read that begins after it has arrived and woken (RC-65)."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -5,8 +5,6 @@ long time. In compiled modules, every nested ``def`` creates a cycle; ``test_com
 tests on them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -1,7 +1,5 @@
 """Requests above the limits, reserved IDs and unsupported fields are rejected before they reach the log."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 from urllib.parse import quote

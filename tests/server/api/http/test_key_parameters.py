@@ -1,7 +1,5 @@
 """Every KV parameter declares whether it selects keys, and a recursive delete follows that."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.common.net.api_error import ApiError

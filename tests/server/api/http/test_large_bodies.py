@@ -1,7 +1,5 @@
 """A large body is not parsed for a token without any relevant permission."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.api.http.large_bodies import LARGE_BODY_BYTES

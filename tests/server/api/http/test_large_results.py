@@ -1,7 +1,5 @@
 """Reads and writes with large results wait for memory instead of failing."""
 
-from __future__ import annotations
-
 import asyncio
 
 import aiohttp

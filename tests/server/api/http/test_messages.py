@@ -1,7 +1,5 @@
 """JSON is encoded as Go encodes it, whichever library does the work."""
 
-from __future__ import annotations
-
 import json
 import tracemalloc
 

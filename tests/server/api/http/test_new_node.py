@@ -1,7 +1,5 @@
 """A node that has never caught up gives no client its empty or half-replayed store."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The rules that make ``/openapi.json`` usable for client generators."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any

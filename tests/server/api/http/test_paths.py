@@ -1,7 +1,5 @@
 """Tests of path decoding and normalization."""
 
-from __future__ import annotations
-
 import posixpath
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 

@@ -1,7 +1,5 @@
 """Durations, numbers and query strings are parsed as in Go's standard library, with its error messages."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Acquires with ``?queue``, on three simulated servers. Server 0 is the first leader."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

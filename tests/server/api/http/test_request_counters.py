@@ -1,7 +1,5 @@
 """The latency metrics describe only the time that the node is responsible for."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.server.api.http.server.raw_http import request

@@ -1,7 +1,5 @@
 """With ``await_restore``, a new cluster rejects clients and backups until a snapshot has been restored."""
 
-from __future__ import annotations
-
 from tests.support.server import Start
 
 

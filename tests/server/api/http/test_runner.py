@@ -1,7 +1,5 @@
 """The response to a write can be built over several event-loop iterations."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """No read stalls the event loop, however many rows it has to scan."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

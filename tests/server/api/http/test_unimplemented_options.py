@@ -1,7 +1,5 @@
 """A condition takes effect or is rejected by name, unless the result is correct without it."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Overload affects the largest user first, and the operator can see who that is."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """The usage tables stay small, and retain the clients that matter."""
 
-from __future__ import annotations
-
 from kvnode.server.api.http.usage import (
     BYTES,
     IDLE_MAX,

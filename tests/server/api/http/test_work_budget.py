@@ -5,8 +5,6 @@ example below. Work is counted in function calls and written bytes, never in tim
 ``KVNODE_BUDGET_SEEDS=200`` tries more bodies for each route.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -4,8 +4,6 @@ The driver uses the DevTools protocol. The browser can reach only 127.0.0.1. ``p
 for that address which the browser does not treat as a secure context.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

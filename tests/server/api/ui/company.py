@@ -1,7 +1,5 @@
 """A cluster with an independent OIDC provider, and the steps of signing in to it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

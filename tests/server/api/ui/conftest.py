@@ -2,8 +2,6 @@
 key prefix.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

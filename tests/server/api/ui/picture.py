@@ -1,7 +1,5 @@
 """Takes the README's screenshot of the web UI: ``python -m tests.server.api.ui.picture docs/page.png``."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """How real identity providers behave, according to the cited sources. None of the products is run."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

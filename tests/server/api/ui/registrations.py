@@ -1,7 +1,5 @@
 """Registers the services and sessions that the browser tests look at."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.server.api.ui.sites import Site

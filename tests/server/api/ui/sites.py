@@ -1,7 +1,5 @@
 """A browser tab for the web UI, and the node behind it."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Browser tests of signing in, of managing ACLs, and of the UI as a limited token sees it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

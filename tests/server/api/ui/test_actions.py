@@ -1,7 +1,5 @@
 """Browser tests that an action does what was asked, once, and that the views agree with the commands."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path

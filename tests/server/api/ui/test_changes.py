@@ -1,7 +1,5 @@
 """Browser tests of recent changes and Undo."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """``kvnode status`` and the web UI on real nodes whose open connections outlive their credentials."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import signal

@@ -4,8 +4,6 @@ The browser resolves ``page.test`` to loopback. It does not treat that name as a
 ``Origin`` but not ``Sec-Fetch-Site``, as it does for any plain HTTP host on a network.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Browser tests of the key editor, which must never lose edits or a key's properties."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Browser tests of folder operations and key search."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """Browser tests that the UI never shows old, erased or another user's data as current."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

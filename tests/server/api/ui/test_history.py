@@ -1,7 +1,5 @@
 """Browser tests of a key's history: comparing revisions and erasing them."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.server.api.ui.sites import Site

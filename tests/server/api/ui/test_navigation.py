@@ -1,7 +1,5 @@
 """Browser tests of layout, keyboard navigation, plain HTTP, reverse proxies and unreachable members."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

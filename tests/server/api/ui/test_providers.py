@@ -3,8 +3,6 @@
 The node always has ``HTTPS_PROXY``. A provider behind the proxy drops the node's direct connections.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

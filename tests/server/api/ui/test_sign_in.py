@@ -3,8 +3,6 @@
 The cluster's ACLs are those that the chart renders from its production values and those in the manual.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Text that curl, requests or a browser stores under ``/kv`` is read back unchanged by all three."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """One table of safety cases for both planners of an undo: the web UI's and the Python client's."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Browser tests of the overview and of the views that consist of tables."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from urllib.parse import quote

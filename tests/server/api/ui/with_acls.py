@@ -1,7 +1,5 @@
 """A node with ACLs for the browser tests, and ways to get a token and to sign in."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Fixtures for a node with ACLs enabled."""
 
-from __future__ import annotations
-
 from tests.support.acl.client import acl_client
 from tests.support.acl.logins import serve
 from tests.support.server import start

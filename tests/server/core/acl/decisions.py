@@ -1,7 +1,5 @@
 """Evaluates policies against one resource."""
 
-from __future__ import annotations
-
 from kvnode.server.core.acl.authorizer import Authorizer
 from kvnode.server.core.acl.rules import Access, parse_rules
 

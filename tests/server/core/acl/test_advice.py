@@ -1,7 +1,5 @@
 """Warnings about rules with patterns that are matched literally."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Differential test: random policies, tokens and requests are sent to a real Consul and to kvnode."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """Tokens and policies survive a snapshot from a real Consul to kvnode, and back."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Concurrently created objects share a log entry, but fail independently."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

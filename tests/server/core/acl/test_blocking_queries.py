@@ -1,7 +1,5 @@
 """Blocking queries and feeds whose token loses permissions, or that see only hidden keys change."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """ACLs that change during a request, and nodes that learn of a change late."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """ACL behaviour of current Consul releases that the comparison with Consul 1.8 does not cover."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """Filtering by key ranges gives the same result as checking each key, and is cheaper."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Authors in the history, and the permissions for a purge."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.acl.builtin import MANAGEMENT_ID

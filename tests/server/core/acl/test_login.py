@@ -1,7 +1,5 @@
 """Logins with auth methods, and the permissions that binding rules grant."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """The cost of looking up ACL objects among thousands."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

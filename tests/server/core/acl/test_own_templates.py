@@ -1,7 +1,5 @@
 """Templates that operators define, and the binding rules that fill them."""
 
-from __future__ import annotations
-
 import json
 import uuid
 

@@ -1,7 +1,5 @@
 """The permissions that are required to register or replace catalog records."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """The permissions that are required to read, write and execute prepared queries."""
 
-from __future__ import annotations
-
 import json
 
 from tests.support.acl.client import AclClient

@@ -1,7 +1,5 @@
 """``acl:write`` reads the secrets of tokens, and nothing else receives them."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import json

@@ -1,7 +1,5 @@
 """The creators of sessions: who sees them, and when they are recorded."""
 
-from __future__ import annotations
-
 from tests.support.server import HttpNode
 
 CREATORS = "/v1/session/creators"

@@ -1,7 +1,5 @@
 """The token cache is limited by the number of its rules, and counts equal sets once."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.acl import shared_rules

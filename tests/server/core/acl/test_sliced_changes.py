@@ -1,7 +1,5 @@
 """ACL changes that read many rows do not stall the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

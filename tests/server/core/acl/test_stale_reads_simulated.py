@@ -1,7 +1,5 @@
 """Simulation of stale reads while tokens are deleted and nodes are partitioned or killed."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

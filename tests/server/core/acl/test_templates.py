@@ -1,7 +1,5 @@
 """Templated policies: the permissions that they grant, and their API."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

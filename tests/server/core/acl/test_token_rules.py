@@ -1,7 +1,5 @@
 """The rules that a token gets from its policies, identities and templates."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import CorruptLog, PermissionDenied

@@ -1,7 +1,5 @@
 """With a missing, unknown, expired, deleted or insufficient token, no route changes or reveals data."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Tokens outlive a node whose clock is wrong (RC-83)."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.acl.client import start_with_acls

@@ -1,7 +1,5 @@
 """Every kind of check in the table is accepted, returned and documented."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

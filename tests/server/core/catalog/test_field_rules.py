@@ -1,7 +1,5 @@
 """Every field that Consul documents is implemented, safely ignored, or rejected by name."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

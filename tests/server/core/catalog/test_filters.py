@@ -1,7 +1,5 @@
 """Filter expressions: their results, and the errors for invalid ones."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

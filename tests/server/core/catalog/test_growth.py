@@ -1,7 +1,5 @@
 """The leader limits the checks of a service or node across requests."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.common import limits

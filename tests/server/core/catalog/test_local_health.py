@@ -1,7 +1,5 @@
 """The agent API reports the latest results of this node's checks while there is no leader."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The reasons that the log gives for a check's status."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.catalog.status_reasons import status_reason

@@ -1,7 +1,5 @@
 """Command-line options for the golden scripts."""
 
-from __future__ import annotations
-
 import pytest
 
 

@@ -28,8 +28,6 @@ Inspection
     logs          print the role, term, log and indexes of every node
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

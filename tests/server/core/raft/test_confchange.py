@@ -1,7 +1,5 @@
 """Membership changes (thesis §4.1, §4.2, RC-42 to RC-47)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import MembershipRefused, NotLeader

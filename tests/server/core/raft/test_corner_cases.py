@@ -1,7 +1,5 @@
 """Corner cases of the Raft core, one property per test."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

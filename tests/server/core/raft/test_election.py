@@ -2,8 +2,6 @@
 §9.6).
 """
 
-from __future__ import annotations
-
 import random
 
 import pytest

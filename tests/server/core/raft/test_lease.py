@@ -1,7 +1,5 @@
 """Leader leases and the voters' promises (thesis §6.4.1, RC-34)."""
 
-from __future__ import annotations
-
 from kvnode.server.core.raft.messages import (
     HeartbeatReply,
     Lease,

@@ -1,7 +1,5 @@
 """The in-memory log, tested with examples and against a list as the model."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

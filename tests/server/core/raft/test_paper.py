@@ -4,8 +4,6 @@ Sections 5.x refer to Ongaro and Ousterhout, USENIX ATC 2014. The other numbers 
 dissertation, Stanford 2014. The docstrings quote or paraphrase the claims.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import MembershipRefused

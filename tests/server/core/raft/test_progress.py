@@ -1,7 +1,5 @@
 """The leader's flow control for one follower (RC-26, RC-68)."""
 
-from __future__ import annotations
-
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule

@@ -1,7 +1,5 @@
 """Majority arithmetic, compared with brute force."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """The Raft core keeps the paper's safety properties under message and disk faults."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.raft.fuzzer import CoreFuzz

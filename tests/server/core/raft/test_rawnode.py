@@ -1,7 +1,5 @@
 """The ``RawNode`` interface: its inputs, its outputs and their order."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import InvariantBroken, NotLeader

@@ -1,7 +1,5 @@
 """Linearizable reads without the log (thesis §6.4, RC-30 to RC-32)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import NotLeader

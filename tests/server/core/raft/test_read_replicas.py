@@ -1,7 +1,5 @@
 """A leader sends few messages to each read replica, so that it can serve hundreds (see ``progress``)."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """An AppendEntries that a follower rejects, or that does not fit into a frame, is not resent unchanged."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Sending entries, the commit rule, heartbeats, snapshots (Raft §5.3, §5.4, §7)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import InvariantBroken, Overloaded

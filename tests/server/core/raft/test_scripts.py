@@ -4,8 +4,6 @@
 script only if you can explain every changed line.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

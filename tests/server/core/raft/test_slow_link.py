@@ -1,7 +1,5 @@
 """A follower behind a slow link receives each entry once (RC-68)."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

@@ -1,7 +1,5 @@
 """Log positions and memberships."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

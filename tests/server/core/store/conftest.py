@@ -1,7 +1,5 @@
 """Fixtures that run each test against both engines."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 

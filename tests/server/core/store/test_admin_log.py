@@ -1,7 +1,5 @@
 """The rings of administrative changes are bounded, and every replica records the same."""
 
-from __future__ import annotations
-
 import json
 
 from kvnode.server.core.store import admin_log

@@ -1,7 +1,5 @@
 """The consistency check detects every kind of corruption that it covers."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet

@@ -1,7 +1,5 @@
 """A row in an unknown format, or one that contradicts another, is reported and never interpreted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Contract tests of ``kvnode.server.core.store.engine``, run against the in-memory engine and RocksDB."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import closing

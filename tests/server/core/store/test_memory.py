@@ -1,7 +1,5 @@
 """The in-memory engine's crash model. ``test_engine`` covers the engine contract."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import InvariantBroken

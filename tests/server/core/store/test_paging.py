@@ -1,7 +1,5 @@
 """Pages of any size and direction, with or without a separator, add up to the full listing."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

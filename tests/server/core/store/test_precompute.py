@@ -1,7 +1,5 @@
 """A precomputed delete writes the same bytes as a normal one, regardless of intervening entries (RC-28)."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from unittest.mock import Mock

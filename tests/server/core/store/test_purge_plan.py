@@ -1,7 +1,5 @@
 """A purge follows moves, and names the keys that still have an erased value."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.common.scheduling.steps import finish

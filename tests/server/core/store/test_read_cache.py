@@ -1,7 +1,5 @@
 """The memory limit of the read cache, and the work that a cached list saves."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

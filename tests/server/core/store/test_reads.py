@@ -1,7 +1,5 @@
 """Key listings, separators, and the indexes that reads report."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

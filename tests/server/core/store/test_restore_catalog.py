@@ -1,7 +1,5 @@
 """A complete restore in the store: conflicts with members, and indexes above those of the log."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Inline changes and their chains give the same results as changes that are indexed by key."""
 
-from __future__ import annotations
-
 import random
 from contextlib import closing
 from typing import Any

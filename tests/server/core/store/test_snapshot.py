@@ -1,7 +1,5 @@
 """Dumping and loading snapshots: round trips, concurrent writes and corruption (RC-36)."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import closing

@@ -1,7 +1,5 @@
 """An entry of any size is applied in bounded memory, with the same result (RC-28)."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 from contextlib import closing

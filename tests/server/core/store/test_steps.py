@@ -1,7 +1,5 @@
 """Applying entries in steps gives the same result wherever the work pauses or is abandoned (RC-28)."""
 
-from __future__ import annotations
-
 import random
 from itertools import islice
 

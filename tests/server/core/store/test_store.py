@@ -1,7 +1,5 @@
 """The store as a whole: batches, digests, listeners, errors, and opening and replacing the engine."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import pairwise
 from typing import NamedTuple

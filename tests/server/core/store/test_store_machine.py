@@ -1,7 +1,5 @@
 """Model-based test of the store on both engines, with random commands, batch boundaries and reopens."""
 
-from __future__ import annotations
-
 import copy
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """Point-in-time views, which are read one row per step."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Opens identity files, with a worker that needs no thread."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 

@@ -1,7 +1,5 @@
 """Small files are replaced atomically, also across a crash or on a full disk."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import CorruptLog, DiskFull

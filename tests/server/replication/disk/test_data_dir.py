@@ -1,7 +1,5 @@
 """Opening the data directory."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

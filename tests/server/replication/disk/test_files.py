@@ -1,7 +1,5 @@
 """The ``kvnode.server.replication.disk.files`` interface, on the real file system and on ``SimDisk``."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The hard state file: term, vote and synced end."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 

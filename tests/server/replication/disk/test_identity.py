@@ -1,7 +1,5 @@
 """The identity file, and the quarantine of a removed node."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

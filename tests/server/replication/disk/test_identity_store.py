@@ -1,7 +1,5 @@
 """Updates of the identity file at run time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

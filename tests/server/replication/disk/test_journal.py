@@ -1,7 +1,5 @@
 """The journal and its thread. Crashes are covered in ``test_journal_crashes.py``."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

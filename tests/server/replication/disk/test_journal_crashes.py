@@ -1,7 +1,5 @@
 """Injects a crash or a disk failure at every operation of the journal, one at a time."""
 
-from __future__ import annotations
-
 import random
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The lock on the data directory, with real processes where they matter."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import socket

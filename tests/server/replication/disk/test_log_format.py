@@ -1,7 +1,5 @@
 """The binary format of log segments, and the distinction between torn and corrupt frames."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from unittest import mock

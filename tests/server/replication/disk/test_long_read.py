@@ -1,7 +1,5 @@
 """A long read returns the same rows before and after it has released its files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from itertools import islice

@@ -1,7 +1,5 @@
 """The temporary map behaves like a sorted dict, in limited memory and disk space."""
 
-from __future__ import annotations
-
 import os
 import random
 import tempfile

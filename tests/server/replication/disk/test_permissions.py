@@ -1,7 +1,5 @@
 """Other local users cannot read a node's data."""
 
-from __future__ import annotations
-
 import stat
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``disk.quarantine`` records corruption, and moves corrupt data aside once without loss."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

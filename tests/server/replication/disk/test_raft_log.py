@@ -1,7 +1,5 @@
 """The write-ahead log and its base file."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from unittest import mock

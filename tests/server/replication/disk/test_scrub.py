@@ -1,7 +1,5 @@
 """The verification of a running node's identity and log (RC-82)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

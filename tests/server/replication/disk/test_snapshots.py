@@ -1,7 +1,5 @@
 """A received snapshot file is atomic, durable and verified."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from pathlib import Path

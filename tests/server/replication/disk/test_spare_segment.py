@@ -1,7 +1,5 @@
 """The preallocated spare segment."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import DiskFull

@@ -1,7 +1,5 @@
 """On a file system without locks, the newest process gets the directory and the previous one stops."""
 
-from __future__ import annotations
-
 import fcntl
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The worker thread for slow jobs."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

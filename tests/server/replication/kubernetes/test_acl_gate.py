@@ -1,7 +1,5 @@
 """Default ACLs stop at a release whose clients have had no need for a token, and at no other."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Each response of the API server becomes a value, or an error with advice."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

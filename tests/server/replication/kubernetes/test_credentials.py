@@ -1,7 +1,5 @@
 """The API server's address, and the ordinal in a pod's name."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The line ``allow-none`` goes only when no member needs it and the upgrade is final."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any

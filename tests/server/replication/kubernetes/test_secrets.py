@@ -1,7 +1,5 @@
 """A Job creates each Secret once, with minimal permissions. The tests use a fake API server."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import ssl

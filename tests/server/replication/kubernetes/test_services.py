@@ -1,7 +1,5 @@
 """Catalog sync: how Kubernetes Services become instances, and a real node that syncs them."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from pathlib import Path

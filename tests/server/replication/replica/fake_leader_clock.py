@@ -1,7 +1,5 @@
 """A leader's clock without a cluster, for testing the timers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, cast

@@ -3,8 +3,6 @@
 mypy reports an unused ``type: ignore``, so ``make check`` fails if one of these mistakes goes unnoticed.
 """
 
-from __future__ import annotations
-
 from kvnode.server.core.raft.types import NodeId
 from kvnode.server.replication.ports import Done, Hello
 from kvnode.server.replication.replica.methods import Handler

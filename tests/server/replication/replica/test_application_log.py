@@ -1,7 +1,5 @@
 """The log lines about checks, deregistrations and locks, in a cluster on virtual time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

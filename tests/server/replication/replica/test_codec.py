@@ -1,7 +1,5 @@
 """Every command and result survives a round trip through the codec, and invalid data is rejected."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

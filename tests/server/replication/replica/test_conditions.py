@@ -1,7 +1,5 @@
 """A declared condition reaches the status, the web UI, the readiness report, the gauge and the manual."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.cli.commands.status import as_text

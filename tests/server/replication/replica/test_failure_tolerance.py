@@ -1,7 +1,5 @@
 """``kvnode status`` counts only the voters that can acknowledge a write and reach each other."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

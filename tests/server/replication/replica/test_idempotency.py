@@ -1,7 +1,5 @@
 """Writes with an idempotency key are executed once, under any leader."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A node that receives no new entries reports that to probes, stale reads and long waits (RC-35)."""
 
-from __future__ import annotations
-
 from kvnode.server.core.store.commands.kv import KvSet
 from kvnode.server.replication.replica.facade import Consistency, ReadView
 from kvnode.server.replication.replica.membership.operation.lag import DISK_HUNG_S

@@ -1,7 +1,5 @@
 """A lone node's running time never overstates an age."""
 
-from __future__ import annotations
-
 import math
 import random
 

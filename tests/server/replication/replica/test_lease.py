@@ -1,7 +1,5 @@
 """With ``read_mode = lease``, the leader serves reads locally while its lease is valid (decision 0003)."""
 
-from __future__ import annotations
-
 from kvnode.errors import DiskFailed
 from kvnode.server.core.raft.messages import Lease
 from kvnode.server.replication.replica.facade import Consistency

@@ -1,7 +1,5 @@
 """The life cycle rejects illegal events, and reports its most significant state."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A slow reader is cancelled before writes are rejected, and only then (RC-70)."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """``GET /pods`` queries all nodes within a time limit, and compares digests at one index (RC-74)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A call checks the peer's feature level, and parses the response."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Read replicas are permanent learners that serve requests but never vote (Raft thesis §4.2.1)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

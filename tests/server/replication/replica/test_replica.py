@@ -1,7 +1,5 @@
 """The driver saves before it sends, applies only durable entries, and sends nothing after it stops."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A node's status never claims more than the node knows (RC-35)."""
 
-from __future__ import annotations
-
 from kvnode.server.replication.replica.last_contact import LeaderContact
 from tests.support.clock import NodeClock, World
 from tests.support.cluster import SimulatedCluster

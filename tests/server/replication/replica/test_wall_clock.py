@@ -1,7 +1,5 @@
 """One wrong clock is reported, and lets no deadline pass early (RC-83)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.replication.replica.wall_clock import WallClock

@@ -1,7 +1,5 @@
 """A watcher fires once, and only for its own key or prefix (RC-65)."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -3,8 +3,6 @@
 The limits of the previous release are deliberately duplicated here, because its nodes still enforce them.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -1,7 +1,5 @@
 """A scheduler and a worker that a test steps manually."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple

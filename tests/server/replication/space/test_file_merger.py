@@ -1,7 +1,5 @@
 """Small files are merged rarely, and never with space that writes need."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

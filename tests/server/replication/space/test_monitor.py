@@ -1,7 +1,5 @@
 """Writes are rejected before the volume is full, and accepted again when there is space (RC-70)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import DiskFailed, KvnodeError

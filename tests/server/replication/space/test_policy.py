@@ -1,7 +1,5 @@
 """The states of the disk-space policy, and the table that documents it."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """An old copy of the data is deleted only if the running cluster provably has all of it (RC-51)."""
 
-from __future__ import annotations
-
 import math
 import os
 import subprocess

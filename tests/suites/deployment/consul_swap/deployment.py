@@ -1,7 +1,5 @@
 """Run a deployment that was written for Consul on either program, and record what its users would see."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

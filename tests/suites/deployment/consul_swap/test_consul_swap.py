@@ -1,7 +1,5 @@
 """Deployments that were written for Consul behave the same after the image or the binary is swapped."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 

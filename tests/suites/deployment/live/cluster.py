@@ -1,7 +1,5 @@
 """Start the Kubernetes of ``kubernetes.sh``, and run commands in it as a user would type them."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

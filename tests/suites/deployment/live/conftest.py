@@ -1,7 +1,5 @@
 """These tests need a real Kubernetes, so only ``make test-kubernetes`` runs them."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory

@@ -1,7 +1,5 @@
 """The production values for the chart of a release."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Applications that use Consul's clients through the Service, and a record of their instances and locks."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

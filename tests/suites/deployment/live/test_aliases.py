@@ -1,7 +1,5 @@
 """A Deployment that was written for Consul's agents reaches the cluster through an ExternalName."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from typing import Any

@@ -1,7 +1,5 @@
 """Registrations and locks that arrive through the Service depend on no pod."""
 
-from __future__ import annotations
-
 import json
 import time
 import uuid

@@ -1,7 +1,5 @@
 """Failed rollouts, restores under load, lost hosts and volumes, and installs without Helm's hooks."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Most pods are broken or stopped, or a wrong setting is about to break them."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode import __version__

@@ -1,7 +1,5 @@
 """A new release is closed, and an open one is closed without locking its clients out."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A copy of a running release's volumes, restored into another namespace, and a rejected successor."""
 
-from __future__ import annotations
-
 import json
 import re
 

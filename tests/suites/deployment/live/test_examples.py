@@ -1,7 +1,5 @@
 """Run the commands in the comments of the manifests under ``k8s``, also after an edit."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A release with the default values: its first requests, its token for applications, and its backups."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Run the commands of the Kubernetes guide, the tutorial and the recovery procedure."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -1,7 +1,5 @@
 """The built image runs, and a rebuilt one reaches the pods."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

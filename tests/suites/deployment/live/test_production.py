@@ -1,7 +1,5 @@
 """The production values, where TLS, ACLs, backups and the other features meet."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Apply each recipe of the Kubernetes guide, edit it, and apply it again. Most use one voter."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Wrong settings, and Helm's commands after something else has scaled the pods."""
 
-from __future__ import annotations
-
 import base64
 import json
 

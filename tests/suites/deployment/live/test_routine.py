@@ -1,7 +1,5 @@
 """Scaling with half-full volumes, a blocked peer port, and service names in a pod's resolver."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Cause the faults of the alert runbook, and diagnose them with its ``kubectl`` commands."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Upgrades from the previous release, and from clusters below its feature level."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

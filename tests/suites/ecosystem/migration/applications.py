@@ -1,7 +1,5 @@
 """The applications that use the clusters, and the checks of what they have seen."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import time

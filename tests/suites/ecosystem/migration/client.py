@@ -3,8 +3,6 @@
 It repeats one operation forever, and prints the time and result of each attempt. A failure's result is null.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """A Consul cluster, and the kvnode cluster of the hosts guide. Both have TLS and ACLs."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -3,8 +3,6 @@
 Each has its own name, address, firewall, ``/etc``, ``/run`` and ``/var/lib``. They share one folder.
 """
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Iterable, Iterator

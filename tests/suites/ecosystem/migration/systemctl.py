@@ -4,8 +4,6 @@ It honors ``ExecStart``, ``Environment`` and ``Type=notify`` in a unit and its d
 only root, so a unit with a ``User`` keeps that ID, but has only the capabilities that such a user would have.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import shlex

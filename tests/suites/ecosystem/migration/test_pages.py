@@ -3,8 +3,6 @@
 With ``-s``, the tests print the length of the pause.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

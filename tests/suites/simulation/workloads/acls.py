@@ -4,8 +4,6 @@ A node authorizes requests against its own store, which may be stale. Even so, n
 be applied after the entry that deleted the token, under any fault.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvnode.server.core.acl.models import Token, hashed, to_document

@@ -1,7 +1,5 @@
 """The list of all workloads. Their hooks are called in this order."""
 
-from __future__ import annotations
-
 from tests.suites.simulation.workloads.acls import Acls
 from tests.suites.simulation.workloads.base import Workload
 from tests.suites.simulation.workloads.blocking_queries import BlockingQueries

@@ -15,8 +15,6 @@ Raise ``Violation`` as soon as an invariant fails. To keep runs deterministic, u
 events for the coverage report.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any, ClassVar
 

@@ -9,8 +9,6 @@ and a few final changes must wake all affected watchers.
 Each response is also recorded as a read in the history of the keys workload, which must be linearizable.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from dataclasses import dataclass, field

@@ -10,8 +10,6 @@ An independent model checks these invariants against the log order and true time
 - After faults stop, checks without updates expire, and exactly the running members are healthy.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kvnode.server.core.feature_levels import level_of

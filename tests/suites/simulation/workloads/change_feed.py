@@ -10,8 +10,6 @@ values of those keys, but still every change, the current values, and the values
 The same holds for values that expire. Whatever one clock shows, none expires early, and all do in the end.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from dataclasses import dataclass
 from functools import partial

@@ -6,8 +6,6 @@
 - The configuration is that of the last committed change. A failed cas changes nothing.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 
 from kvnode.server.core.features import Feature

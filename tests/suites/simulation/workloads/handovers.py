@@ -7,8 +7,6 @@
 - After faults stop, exactly the running voters run the cluster's probes.
 """
 
-from __future__ import annotations
-
 from kvnode.server.core.features import Feature
 from kvnode.server.core.store.commands.base import Command
 from kvnode.server.core.store.commands.catalog import Deregister, Register

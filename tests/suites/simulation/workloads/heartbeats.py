@@ -5,8 +5,6 @@
 - A committed command changes only the checks that it declares, including those of other workloads.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from functools import partial

@@ -4,8 +4,6 @@ The history of each key must be linearizable. The index of linearizable reads mu
 the final state must include every acknowledged write.
 """
 
-from __future__ import annotations
-
 from kvnode.errors import KvnodeError
 from kvnode.server.core.store.commands.base import Command
 from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet

@@ -10,8 +10,6 @@ An independent model checks these invariants against the log order and true time
 - Five keys move between two prefixes, and every read on any node sees all five under one prefix.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kvnode.errors import KvnodeError

@@ -14,8 +14,6 @@ A restore replaces the state that other workloads depend on, so this workload on
 ``tests/suites/simulation/test_seeds.py``.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvnode.server.core.store.commands.base import Command

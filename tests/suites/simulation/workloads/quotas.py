@@ -6,8 +6,6 @@
 - The client limits that a store holds in memory equal its records.
 """
 
-from __future__ import annotations
-
 from kvnode.server.core.features import Feature
 from kvnode.server.core.store.client_limits import read_client_limits
 from kvnode.server.core.store.commands.base import Command

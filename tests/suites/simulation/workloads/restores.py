@@ -12,8 +12,6 @@ A restore replaces the state that other workloads depend on, so this workload on
 - Every response matches the oracle (``Bench``), and all nodes converge.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from kvnode.errors import KvnodeError

@@ -11,8 +11,6 @@ An independent model checks these invariants against the log order and true time
 - After faults stop, sessions that are not renewed expire.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial

@@ -3,8 +3,6 @@
 A watch must not miss a change or be notified before the change is applied (RC-65).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvnode.server.core.store.store import Store

@@ -5,8 +5,6 @@ deliberately fail after writing an invalid balance. Lists, including stale ones 
 transactions must always see the correct total.
 """
 
-from __future__ import annotations
-
 from kvnode.errors import KvnodeError
 from kvnode.server.core.store.commands.base import Command
 from kvnode.server.core.store.commands.kv import KvSet

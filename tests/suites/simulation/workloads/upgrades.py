@@ -6,8 +6,6 @@ recently run a build below it, and it must reach the highest level that all memb
 command may be committed before its level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from kvnode.errors import KvnodeError, LevelTooLow

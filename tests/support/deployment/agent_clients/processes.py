@@ -1,7 +1,5 @@
 """The replicas of an application as processes on this machine."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Each kind of client in ``replica.py`` survives a rolling update, or ``kvnode status`` names the cause."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Any, Protocol

@@ -8,8 +8,6 @@ but an operator can read the new one and distribute it.
 Consul also lacks the templates that operators define; see ``templates``.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

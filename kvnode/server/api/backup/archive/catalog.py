@@ -11,8 +11,6 @@ An archive has three kinds of nodes:
   in kvnode, so they are skipped and reported.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import starmap

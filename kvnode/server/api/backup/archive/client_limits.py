@@ -1,7 +1,5 @@
 """The rate limits of single clients in the header of an archive."""
 
-from __future__ import annotations
-
 from kvnode.common.net.addresses import is_ip
 from kvnode.errors import BadArchive, BadRequest
 from kvnode.server.api.backup.archive.state import Fields, extra, list_field

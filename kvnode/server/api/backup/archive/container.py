@@ -4,8 +4,6 @@ The tar is written and read header by header, because Python's ``tarfile`` pads 
 Consul rejects, and because its reader accepts many entry types that an archive must not contain.
 """
 
-from __future__ import annotations
-
 import base64
 import gzip
 import hashlib

@@ -4,8 +4,6 @@ A key records the time that was left when it was saved. It records its deadline 
 for it. The age of an archive therefore counts only where no single clock decides it (RC-83).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

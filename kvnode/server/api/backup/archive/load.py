@@ -8,8 +8,6 @@ collected and sorted.
 The limits of the HTTP API do not apply here, because every record that any release stored must be restored.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 from collections import Counter

@@ -1,7 +1,5 @@
 """Collects the parts of an archive that a restore leaves out, so that it can report them."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 NAMES_MAX: Final = 1000

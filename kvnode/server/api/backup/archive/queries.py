@@ -3,8 +3,6 @@
 The limits of the HTTP API do not apply here: a query that an earlier release stored must be restored.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The quotas in the header of an archive. Their usage is not saved, because a restore counts it again."""
 
-from __future__ import annotations
-
 from kvnode.errors import BadArchive, BadRequest
 from kvnode.server.api.backup.archive.state import Fields, extra, list_field
 from kvnode.server.core.store.commands.base import check_command

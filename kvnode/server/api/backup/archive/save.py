@@ -1,7 +1,5 @@
 """Encodes the content of a store as ``state.bin``."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Sorted temporary tables, so that a restore does not hold the records of an archive in memory."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable, Iterator
 from typing import Final

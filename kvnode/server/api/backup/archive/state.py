@@ -5,8 +5,6 @@ Consul writes the old msgpack format, without ``bin`` and ``str8``. This module 
 writes the old one.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

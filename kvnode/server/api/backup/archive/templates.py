@@ -6,8 +6,6 @@ and their denies in Consul and in earlier releases. A restore into this release 
 takes the original links from kvnode's field of the token or role.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 from uuid import NAMESPACE_URL, uuid5

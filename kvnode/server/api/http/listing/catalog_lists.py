@@ -1,7 +1,5 @@
 """List queries for the instances, nodes and checks whose items the read cache keeps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Builds JSON documents item by item, so that other work can run while a long one is written."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 from io import BytesIO

@@ -1,7 +1,5 @@
 """List queries for key names and for full entries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

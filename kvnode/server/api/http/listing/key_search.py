@@ -4,8 +4,6 @@ Costs are in the unit of ``limits.MATCH_COST``, and assume RE2's worst case. One
 each have a limit, so a page can end before it has a match.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Any, Final, NamedTuple
 

@@ -7,8 +7,6 @@ The size of a list and the number of concurrent long lists are limited, and furt
 (RC-67). Equal queries on the same state share one response.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

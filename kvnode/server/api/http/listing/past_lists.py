@@ -1,7 +1,5 @@
 """List queries for the keys under a prefix as they were at an index or a time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The list query for the service names with their tags."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial

@@ -7,8 +7,6 @@ The rule compares names instead of folders, because people often share a token a
 application: the delete of ``shop/banner`` must not vanish among those of ``shop/job-17``.
 """
 
-from __future__ import annotations
-
 import re
 from collections import OrderedDict
 from collections.abc import Hashable

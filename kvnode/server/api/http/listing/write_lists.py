@@ -1,7 +1,5 @@
 """List queries for the recent writes under a prefix, and for the changes of one write."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The summary of one write in ``GET /log/``, and the filters that select writes by it."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from kvnode.server.api.http.kv_serializers import cause_json, stamp_json

@@ -1,7 +1,5 @@
 """Builds the node's route table."""
 
-from __future__ import annotations
-
 from prometheus_client import CollectorRegistry
 
 from kvnode.server.api.auth.enforcer import AccessControl

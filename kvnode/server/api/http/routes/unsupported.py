@@ -4,8 +4,6 @@ expect.
 There are no network coordinates, because there is no gossip. The legacy ACL API does not exist either.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

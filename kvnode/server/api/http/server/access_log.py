@@ -4,8 +4,6 @@ Bodies and query strings are never logged, because they hold values and tokens. 
 for keys, because other paths may end with a token's secret or a session ID.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from typing import Final

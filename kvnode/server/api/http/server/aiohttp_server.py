@@ -4,8 +4,6 @@ It uses aiohttp's low-level server instead of ``web.Application``, because the r
 parsed and routed (see ``delegation``).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 

@@ -4,8 +4,6 @@ The read cache returns the same ``bytes`` object for as long as a response is un
 form is cached by the identity of that object. It therefore needs no invalidation and no ACLs of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable

@@ -5,8 +5,6 @@ method, the version and the framing of the body. The handler takes everything el
 ``headers`` has parsed. When aiohttp closes the virtual connection, the real one continues on the fast path.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Final, Protocol

@@ -7,8 +7,6 @@ rejected, because a proxy in front of the node may not treat it as the end of a 
 Clients repeat their headers and often their request line, so each of the two is cached.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final, final

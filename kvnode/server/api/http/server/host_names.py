@@ -5,8 +5,6 @@ page's origin, and only the ``Host`` header shows that the request was meant for
 on all addresses is exempt, because sidecars pass on the requests for any name from loopback.
 """
 
-from __future__ import annotations
-
 import socket
 from typing import Final
 

@@ -9,8 +9,6 @@ In both queues of this module, users (``pipeline.Client``) take turns, so that o
 delay the others; see ``Turns``. A user that is alone gets every turn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

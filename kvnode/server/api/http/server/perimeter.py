@@ -1,7 +1,5 @@
 """Restrictions that apply to a request before ACLs do: blocked endpoints, write sources, browser origins."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Mapping
 from typing import Final

@@ -5,8 +5,6 @@ request if its client is limited, and hands it to the runner, which authorizes a
 passes through ``finish``, ``begin_stream`` or ``abandon``, which count and log it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from time import perf_counter
 from typing import Final, final

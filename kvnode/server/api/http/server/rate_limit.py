@@ -4,8 +4,6 @@ The names, the burst size and the error messages are Consul's. Requests that nod
 bypass these limits, so a request counts once, on the node that received it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from typing import Final

@@ -1,7 +1,5 @@
 """Builds the two HTTP servers, listens for connections, and shuts down gracefully."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

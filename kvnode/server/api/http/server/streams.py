@@ -10,8 +10,6 @@ release its resources in ``finally``.
 - On shutdown, an endless stream ends normally, with its final chunk.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager

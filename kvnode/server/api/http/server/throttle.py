@@ -5,8 +5,6 @@ clients release a lock when the query that watches it gets 429. A client has one
 request, and the queues take turns. A flood of one kind therefore neither starves nor displaces the others.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ The file is unnamed, so it disappears when the process dies. The agent puts it o
 write, so that an upload does not use the reserve that the log needs.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager

@@ -5,8 +5,6 @@ version of the rows that it was built from, so it can never be stale. The limit 
 number of clients (RC-67). The least recently used entry is evicted first.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Hashable
 from typing import Any, Final, NamedTuple

@@ -5,8 +5,6 @@ instances of a service are identified by their ``BY_NAME`` rows, and also change
 checks. The list of service names depends on instances and their nodes, but not on checks.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Hashable
 from contextlib import closing

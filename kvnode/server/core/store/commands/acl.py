@@ -6,8 +6,6 @@ proposer validates it again. Validation therefore cannot be bypassed, yet it sta
 machine, where it would have to be identical in all versions (RC-28).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from struct import Struct
 from struct import error as StructError

@@ -1,7 +1,5 @@
 """Adds to the record of administrative changes (``store.admin_log``)."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from kvnode.server.core.feature_levels import since

@@ -8,8 +8,6 @@ Validation and serialization are derived from the field types (``encoding.valida
 from ``@since``, and everything else from the ``Declaration``. ``CONTRIBUTING.md`` has the recipe.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, Protocol, Self

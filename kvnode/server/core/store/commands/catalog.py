@@ -1,7 +1,5 @@
 """Commands that register and deregister nodes, services and checks. ``catalog_apply`` executes them."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, NamedTuple
 
 from kvnode.server.core.feature_levels import since

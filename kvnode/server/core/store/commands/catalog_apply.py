@@ -8,8 +8,6 @@ checks critical, or that removes the check or the node.
 The handlers are deterministic (RC-28) and never read a clock; the leader runs the timers (RC-61).
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from kvnode.common.scheduling.steps import Steps

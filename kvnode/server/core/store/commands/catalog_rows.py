@@ -1,7 +1,5 @@
 """Writes the catalog's rows and its named indexes."""
 
-from __future__ import annotations
-
 from kvnode.server.core.store.batch import Batch
 from kvnode.server.core.store.changes import IndexChange
 from kvnode.server.core.store.encoding.catalog import (

@@ -1,7 +1,5 @@
 """Transaction operations on nodes, services and checks. They behave like the commands in ``catalog``."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from kvnode.common.scheduling.steps import Steps

@@ -5,8 +5,6 @@ Most omit the node, because a registration can move an instance or replace one o
 matches too many checks costs only a log entry.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.server.core.store.commands.catalog import Deregister, Register

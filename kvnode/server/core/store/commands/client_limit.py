@@ -1,7 +1,5 @@
 """The command that sets or lifts the rate limit of one client (see ``store.client_limits``)."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from kvnode.server.core.feature_levels import since

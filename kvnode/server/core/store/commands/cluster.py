@@ -4,8 +4,6 @@ Table ``p`` holds one record per group of parameters, and table ``v`` holds the 
 index. Both are part of the digest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from struct import Struct

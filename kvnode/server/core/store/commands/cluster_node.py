@@ -4,8 +4,6 @@ Two records in table ``p`` belong to it: the members that serve the cluster's ad
 run its probes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple

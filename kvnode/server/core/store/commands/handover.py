@@ -1,7 +1,5 @@
 """Commands that move services and sessions from a member to the cluster's node and back (decision 0018)."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, NamedTuple
 
 from kvnode.common.scheduling.steps import Steps

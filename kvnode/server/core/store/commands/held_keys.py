@@ -4,8 +4,6 @@ The store does not interpret ACLs, so an entry carries the token's rules as ``Bo
 authorizes the command and the nodes that apply it use the same functions.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from contextlib import closing

@@ -15,8 +15,6 @@ cost more than the row itself. Previous records retain their marks, which are ve
 is loaded.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 from contextlib import closing

@@ -7,8 +7,6 @@ A token must be allowed to write every conflicting record. The entry repeats the
 registrations can race (``Permitted.owners``). Any change to these rules therefore needs a feature level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ The table is replicated, so it survives leader changes and restarts. Each entry 
 number of keys, and the leader expires old keys with ``ReapIdempotencyKeys``.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from itertools import islice
 from struct import Struct

@@ -1,7 +1,5 @@
 """Consul's basic KV commands: set, delete and recursive delete. Also the reaping of tombstones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import closing
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 Unlike a transaction, it can set TTLs, and its result does not grow with the number of keys.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final, NamedTuple
 
 from kvnode.common.scheduling.steps import Steps

@@ -1,7 +1,5 @@
 """Copies or moves a key or a tree. Consul has no such command."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Adds to a key that holds a number. Consul has no such command."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Final, NamedTuple
 

@@ -3,8 +3,6 @@
 The handlers never read a clock (RC-28). A TTL is stored with its key, and the leader runs the timer.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final, NamedTuple
 
 from kvnode.common.scheduling.steps import Steps

@@ -1,7 +1,5 @@
 """The handlers that write a single key. They are the hottest path, and are compiled in a release."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final
 

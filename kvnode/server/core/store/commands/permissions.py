@@ -1,7 +1,5 @@
 """Permissions, and the functions for ``Declaration.permissions`` that several commands share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from enum import IntEnum
 from functools import cache, partial

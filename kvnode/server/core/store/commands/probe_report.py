@@ -1,7 +1,5 @@
 """Stores the result of one of the cluster's checks, unless it is outdated (RC-86)."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from kvnode.common.scheduling.steps import Steps

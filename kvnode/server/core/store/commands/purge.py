@@ -3,8 +3,6 @@
 The changes stay in the history with their times and authors, so feed positions remain valid.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The command that sets or removes the quota of a prefix (see ``store.quotas``)."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import NamedTuple
 

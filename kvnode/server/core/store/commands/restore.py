@@ -26,8 +26,6 @@ The index of a read is never below that of the last restore (``Store.restored_in
 wake.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from struct import Struct
 from struct import error as StructError

@@ -8,8 +8,6 @@ These rules decide what a log entry does, so they must not change without a new 
 proposes a restore decides which rows are staged (``kvnode.server.api.backup``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import IntEnum
 from typing import Final

@@ -4,8 +4,6 @@ The leader chooses what to retain (``store.retention``). This module trusts it w
 whatever the plan says, each dropped deletion becomes a gap, so a read of the past is exact or fails.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from itertools import islice
 

@@ -3,8 +3,6 @@
 It is separate from ``retention``, which is compiled, because validation reads its annotations.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple
 
 from kvnode.server.core.feature_levels import since

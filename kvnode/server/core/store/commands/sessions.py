@@ -6,8 +6,6 @@ destroyed after the leader checked a lock but before the lock is applied, the ne
 lock fail (``KvLock.as_of``).
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Annotated, Final, NamedTuple
 

@@ -8,8 +8,6 @@ The servers cannot tell a second replica from one that has moved, so its checks 
 ``may_run``. Any other instance is replaced, and only its address is retained (``Service.displaced``).
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from hashlib import blake2b
 from typing import Final

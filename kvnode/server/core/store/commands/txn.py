@@ -1,7 +1,5 @@
 """The transaction command: several operations in one atomic entry (RC-66). ``txn_apply`` executes it."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Annotated, Final, NamedTuple
 

@@ -5,8 +5,6 @@ is merged only if all succeed. Execution continues after a failure, so that ever
 reported.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from contextlib import closing

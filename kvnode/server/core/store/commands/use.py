@@ -10,8 +10,6 @@ and they delete keys whose TTL has passed. A recovery keeps the record but chang
 | a cluster ID | Clients have used that cluster, and no cluster that was recovered from it |
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

@@ -6,8 +6,6 @@ which Consul lists them. A record is its mark, a version and the fields in a sel
 (``results.pack``). Append new fields at the end, with a default, so that older records remain readable.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

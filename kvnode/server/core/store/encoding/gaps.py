@@ -13,8 +13,6 @@ only where there are many of them, in the way that affects the fewest other keys
 Every node computes the same gaps, so changing these rules or limits needs a feature level.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from struct import Struct
 from typing import Final

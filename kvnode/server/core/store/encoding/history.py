@@ -12,8 +12,6 @@ A *stamp* is the time and author of an entry. An inline change contains it, and 
 change has it in ``STAMPS``.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final, NamedTuple
 from zlib import crc32

@@ -8,8 +8,6 @@ and body. The store's digest is the sum of all marks modulo 2^128. A write there
 record and subtracts the stored mark of the old one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from enum import IntEnum
 from hashlib import blake2b

@@ -4,8 +4,6 @@ It supports None, booleans, integers, bytes, strings and tuples of these. No lib
 the stored bytes must be identical on every node and in every version.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from struct import error as StructError
 from typing import Any, Final

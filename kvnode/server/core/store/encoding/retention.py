@@ -13,8 +13,6 @@ changes, which show where the log of writes is incomplete. *Prefix gaps*, the fo
 only the entries that never were in the history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from enum import IntEnum
 from struct import Struct

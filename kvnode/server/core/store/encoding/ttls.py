@@ -1,7 +1,5 @@
 """The rows of ``TTLS``: the keys that expire, and from feature level 8 on, when they do."""
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final, NamedTuple
 

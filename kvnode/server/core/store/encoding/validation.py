@@ -5,8 +5,6 @@ other range is expressed as ``Annotated`` with a predicate. ``checker`` builds t
 and ``constructor`` builds the function that recreates a command from a decoded log entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from itertools import starmap

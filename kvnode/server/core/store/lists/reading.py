@@ -1,7 +1,5 @@
 """Reads a list through the cache: all rows the first time, and afterwards only those that have changed."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Hashable
 from typing import Any, Final

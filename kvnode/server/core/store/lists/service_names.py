@@ -1,7 +1,5 @@
 """The cached list of service names. After a change, only the instances of that service are read again."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 

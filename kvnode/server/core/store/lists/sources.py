@@ -3,8 +3,6 @@
 A source is part of a cache key, so all its fields must be hashable, and equal sources must give equal items.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from typing import Any, Final, NamedTuple, Protocol
 

@@ -15,8 +15,6 @@ of churn therefore has its own allowance: the creations, the updates or the dele
 after an import competes neither with that import nor with a queue elsewhere.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from contextlib import closing

@@ -16,8 +16,6 @@ Choosing means reading the retained changes, so each choice frees an eighth of w
 each retained change is therefore constant.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

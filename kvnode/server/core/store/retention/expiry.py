@@ -12,8 +12,6 @@ precedes the finalization of ``Feature.VALUE_EXPIRY``. Such a change expires wit
 - the *mark*, a stored time that dates all earlier changes. The finalization sets the first one.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple, Protocol

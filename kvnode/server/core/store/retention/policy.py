@@ -1,7 +1,5 @@
 """Plans the trims of one leader."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

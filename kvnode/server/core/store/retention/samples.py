@@ -1,7 +1,5 @@
 """Samples of the time, which stand in for the stamps of dropped changes."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable
 from typing import Final

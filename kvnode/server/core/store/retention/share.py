@@ -1,7 +1,5 @@
 """The part of the history's limits that retained changes may use."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

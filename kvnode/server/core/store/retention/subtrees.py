@@ -13,8 +13,6 @@ name first. Many random IDs in one folder would otherwise split into small subtr
 ``db/`` or ``db_host`` could then be the largest and give way, although the IDs use more in total.
 """
 
-from __future__ import annotations
-
 from heapq import heappop, heappush
 from typing import Final
 

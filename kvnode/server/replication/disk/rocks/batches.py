@@ -1,7 +1,5 @@
 """Builds RocksDB write batches and their options."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

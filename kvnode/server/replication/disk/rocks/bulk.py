@@ -4,8 +4,6 @@ The files do not overlap, so RocksDB puts them into its last level. Each row is 
 write-ahead log or compaction needs space.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any

@@ -11,8 +11,6 @@ defeat sweeps and purges. So a burst needs plenty of free space, and its blob fi
 and after a restart, RocksDB *drains* them: it moves their live values into tables.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ and deleted at its front, such as the history, tombstones or a client's queue of
 slower to read with every deletion.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from threading import Lock
 from typing import Final

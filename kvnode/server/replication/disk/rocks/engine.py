@@ -19,8 +19,6 @@ and replays the newest write-ahead log on top, skipping anything that was flushe
 has the newest applied index but a hole in the middle. ``Milestones`` detects this.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial

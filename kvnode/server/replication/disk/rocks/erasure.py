@@ -9,8 +9,6 @@ A replaced row can survive in four places, and ``erase`` handles them in this or
 4. A replaced file stays on disk while an iterator uses it, and is then deleted in the background.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress

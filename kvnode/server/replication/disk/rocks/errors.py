@@ -1,7 +1,5 @@
 """Finds the errors of ``rocksdict``, and translates them to those of ``kvnode.errors``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any

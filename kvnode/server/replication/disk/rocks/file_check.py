@@ -12,8 +12,6 @@ synced after all, the loss is detected like that of any truncated manifest; see 
 Format: https://github.com/facebook/rocksdb/wiki/Write-Ahead-Log-File-Format
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from struct import Struct

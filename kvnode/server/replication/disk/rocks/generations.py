@@ -1,7 +1,5 @@
 """Tracks the current engine. A restore builds the next generation alongside it, and then switches over."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import ExitStack, closing, suppress

@@ -10,8 +10,6 @@ A long read that retains files prevents sweeps, but its space will be free again
 only if the compaction would not fit even then, and ``replica.long_reads`` makes it release the files.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads a range of rows with a raw RocksDB iterator."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

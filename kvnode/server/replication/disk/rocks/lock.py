@@ -4,8 +4,6 @@ RocksDB always takes its own file lock. ``disk.lock`` already protects the data 
 such a file system RocksDB gets a lock file in memory.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Callable

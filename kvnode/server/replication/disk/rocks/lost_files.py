@@ -9,8 +9,6 @@
 The engine itself replaces a write-ahead log, and RocksDB opens without any other file.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """Determines how much memory is available for optional caches."""
 
-from __future__ import annotations
-
 import os
 import resource
 from contextlib import suppress

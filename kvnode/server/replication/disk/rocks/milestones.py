@@ -1,7 +1,5 @@
 """Detects writes that RocksDB has lost without reporting an error."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from struct import Struct
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """RocksDB's options, which scale with the write buffer so that an engine fits on a small volume."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from rocksdict import BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, Options

@@ -6,8 +6,6 @@ start of a record, and the length of the value that the record shares with the s
 own result changes nothing, so a row may be rewritten at any time while its patch exists.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from struct import Struct

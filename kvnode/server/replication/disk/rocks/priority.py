@@ -1,7 +1,5 @@
 """Gives requests priority over compaction and other background work."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

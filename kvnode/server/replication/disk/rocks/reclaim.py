@@ -6,8 +6,6 @@ step compacts the files that contain one key. A step therefore needs little temp
 the engine is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from contextlib import closing
 from typing import Any, Final, NamedTuple

@@ -6,8 +6,6 @@ thousand keys, and a put also reads the old record. The same memory holds more o
 rows than as blocks, and compaction does not invalidate it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from itertools import islice
 from typing import Final

@@ -1,7 +1,5 @@
 """The temporary file for the writes of an entry that does not fit into memory (``store.spill``)."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

@@ -9,8 +9,6 @@
   pass, once the block is no longer cached.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Generator, Iterator
 from pathlib import Path

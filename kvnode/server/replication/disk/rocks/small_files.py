@@ -5,8 +5,6 @@ never change, each compaction therefore pushes a few of those into a new file. R
 file again, and keeps it open.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvnode.server.replication.disk.rocks.reclaim import LAST_LEVEL, TableFile, live_files

@@ -4,8 +4,6 @@ As Python objects, rows have 150 bytes of overhead each: deleting a million keys
 would take 650 MiB. So rows are sorted in runs, spilled to a file, and merged at the end.
 """
 
-from __future__ import annotations
-
 import marshal
 import zlib
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """An SST file that is written outside RocksDB and then ingested."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 from contextlib import suppress

@@ -7,8 +7,6 @@ it never overwrites an update that arrived in time (RC-61).
 A probed check deregisters its service only if the node that runs it reports a failure (RC-86).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -3,8 +3,6 @@
 Each change wakes the watchers of all the cluster's services, so the record changes as rarely as possible.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A heap of deadlines, which avoids a task or timer for each one."""
 
-from __future__ import annotations
-
 import heapq
 import math
 from typing import Final

@@ -1,7 +1,5 @@
 """Finds the sessions that committed entries may invalidate, before the store has applied those entries."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.server.core.raft.types import EntryKind, Index

@@ -18,8 +18,6 @@ after any error. That is always safe, because the attempt has at most extended t
 deadlines and errors are therefore those of writes.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -8,8 +8,6 @@ A proposed expiry includes the index at which the TTL started, so a key that has
 meantime survives, whichever entry comes first.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The clock by which the leader expires sessions, checks and keys (RC-61)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final, Protocol

@@ -9,8 +9,6 @@ This state is not replicated and does not use the wall clock. The leader only de
 a lock. The store rejects the lock if a delay began after that decision (``KvLock.as_of``).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 from typing import Final

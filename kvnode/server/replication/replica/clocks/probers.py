@@ -5,8 +5,6 @@ and eventually stops its share. The leader therefore queries the voters, which r
 their runners use (``Probing.can_probe``). For other members, it uses their log position.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -23,8 +23,6 @@ Sessions without checks do not depend on a node, and survive.
 These observations and those of ``probers`` decide which voters run the cluster's own checks (``SetProbers``).
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -16,8 +16,6 @@ A large entry can take as long, and so can the disk work that follows it. A rene
 (``ending_sessions``).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -5,8 +5,6 @@ the second is a margin for delays. The expiry itself is a log entry; this module
 propose it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ Sessions are created and destroyed by ordinary commands. In addition, the leader
 is not renewed, or whose node has left both the cluster and the catalog.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.common.conditions import Severity, declare

@@ -1,7 +1,5 @@
 """Finds the health checks that the entries in the leader's log may change, before they are applied."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Hashable
 from typing import Final

@@ -4,8 +4,6 @@ They learn of a release later than the waiter that the leader wakes, so they wou
 therefore gives them a head start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -8,8 +8,6 @@ If more callers arrive than the lock can serve, the first place always belongs t
 up. Consecutive unused turns therefore start a *rush*, a limited time in which the last place gets the turn.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Callable

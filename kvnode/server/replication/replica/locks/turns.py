@@ -4,8 +4,6 @@ Both peer methods respond immediately, so a waiter occupies none of the requests
 pending. Renewals and writes need those.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Final

@@ -1,7 +1,5 @@
 """Decides when requests wait, so that more of them share one Raft round."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.server.replication.replica.node import NodeContext

@@ -4,8 +4,6 @@ A follower sends its term with the request. With three voters, the leader and th
 the leader responds without a read round.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ The size of other writes shows in their entries, and the reserve covers those th
 a short entry that can add any amount of data.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 from typing import Final

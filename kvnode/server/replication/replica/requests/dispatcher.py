@@ -3,8 +3,6 @@
 Also handles the core's confirmation or rejection of reads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

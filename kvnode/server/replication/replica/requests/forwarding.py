@@ -6,8 +6,6 @@ other response is final. Reads are always safe to retry, and are retried when th
 writes with an idempotency key, because the state machine executes them only once.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial

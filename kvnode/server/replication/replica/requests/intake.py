@@ -1,7 +1,5 @@
 """The entry point for requests: validates each one and queues it for the ``dispatcher``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -30,8 +30,6 @@ clients append 200 entries (case 2). That leaves 400 free indexes, so the leader
 Clients append 20 more entries. The leader pads the last 124, and proposes the delete at 1601 (case 5).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from typing import Final

@@ -4,8 +4,6 @@ Every request completes exactly once, through ``PendingRequests.finish``, which 
 result. All pending requests share one limit on their number and one on their size (RC-67).
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -3,8 +3,6 @@
 ``store.precompute`` does the work. The leader decides what to precompute (``large_commands``).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Authorizes the requests of peers, and routes each method to the component that handles it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import GeneratorType
 from typing import Any, Final

@@ -4,8 +4,6 @@ Only the leader decides. A follower stores every committed entry anyway, so it w
 rejecting its own clients' writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvnode.errors import DiskNearlyFull

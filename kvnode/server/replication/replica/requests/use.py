@@ -3,8 +3,6 @@
 See ``kvnode.server.core.store.commands.use`` for the record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvnode.common.net.cluster_ids import is_related, is_same_or_successor

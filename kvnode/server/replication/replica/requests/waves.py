@@ -1,7 +1,5 @@
 """Lets the requests of concurrent clients share one message from a follower to the leader."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.server.replication.ports import Timer

@@ -13,8 +13,6 @@ The final entry of a restore (decision 0009) replaces the store's engine with on
 first finish building. Nothing is applied in the meantime.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

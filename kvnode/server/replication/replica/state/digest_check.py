@@ -6,8 +6,6 @@ stops for good, even if it is the leader. If no digest has a majority, the corre
 so the leader only raises an alarm.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Applies the disk-space policy (``space``) to this node after each measurement (RC-70)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import partial

@@ -9,8 +9,6 @@ history overwrites the other. It forwards requests to a leader, and accepts its 
 has the entry. If a leader with a quorum lacks the entry, this node is in the minority and stops.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum

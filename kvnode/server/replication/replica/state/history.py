@@ -7,8 +7,6 @@ trim, what to retain beyond the window, and whether to record at all, and replic
 While no voter has free space, a lower limit applies (``kvnode.server.replication.space.history_limit``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The leader erases the values that were replaced or deleted more than ``history_keep_s`` ago."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvnode.errors import KvnodeError

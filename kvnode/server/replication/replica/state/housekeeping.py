@@ -1,7 +1,5 @@
 """Periodic cleanup: log compaction, old tombstones and idempotency keys, and abandoned restores."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ The snapshot file is the commit point of an installation (RC-37). It holds only 
 from below feature level 3, it may hold a whole stream instead, which ``load_snapshot`` installs.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.errors import DiskFull, InvariantBroken

@@ -4,8 +4,6 @@ Only whole segments can be deleted. So a round starts a new segment, lets ``hous
 to it, and then confirms that the journal has deleted the earlier segments, which a full volume postpones.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from kvnode.server.core.raft.types import Index, Term

@@ -1,7 +1,5 @@
 """Removes purged values from the files of the storage engine, in steps on the sweeper thread (RC-84)."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

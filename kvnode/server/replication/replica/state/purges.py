@@ -8,8 +8,6 @@ A purge stays in the log only until ``disk.purge_record`` covers it. A restarted
 other, and starts over.
 """
 
-from __future__ import annotations
-
 from functools import reduce
 from typing import Final
 

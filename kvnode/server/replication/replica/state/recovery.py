@@ -4,8 +4,6 @@ The store may lag behind the log, but is never ahead of it (RC-10). A received s
 complete on disk when the node stopped is installed, because its file is the commit point (RC-37).
 """
 
-from __future__ import annotations
-
 from kvnode.errors import CorruptLog
 from kvnode.server.core.raft.types import Entry, HardState
 from kvnode.server.core.store.engine import EngineFactory

@@ -1,7 +1,5 @@
 """Waits until the members have prepared the pieces of a restore, and finds those that lack the space."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -4,8 +4,6 @@ They block. A running node calls them on its worker thread (``restoring``), and 
 directly. ``store.commands.restore`` explains pieces, and ``store.rebuild`` deferred keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvnode.server.core.features import Feature

@@ -9,8 +9,6 @@ only validates the pieces, and moves the keys at the final entry, freeing the pi
 decides this for itself, because the result is the same.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

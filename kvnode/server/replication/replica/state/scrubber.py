@@ -7,8 +7,6 @@ intact, and only if the new copy fits alongside the corrupt one. A node stops co
 before it queries the others, so two corrupt nodes never rely on each other.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable, Iterator

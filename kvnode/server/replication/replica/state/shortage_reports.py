@@ -7,8 +7,6 @@ writes that add data instead, while those voters still have space for the delete
 A pause only drops messages, so a wrong response costs time but no data.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError

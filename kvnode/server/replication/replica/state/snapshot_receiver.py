@@ -3,8 +3,6 @@
 The worker thread verifies and stores the chunks. The event loop only forwards them, so heartbeats continue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -8,8 +8,6 @@ While a more important stream runs, the others only send enough to stay open. A 
 reclaiming space, so those of non-voters end, and start over later, when writes depend on that space (RC-70).
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

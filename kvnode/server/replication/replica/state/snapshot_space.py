@@ -8,8 +8,6 @@ A full node drops all entries, including the deletes that would free it, so the 
 needs a snapshot. It therefore requests offers, and declines them until the cluster's data fits again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The Raft loop's interface to the store and its volume."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvnode.server.core.raft.messages import InstallSnapshot

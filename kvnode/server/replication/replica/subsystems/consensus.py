@@ -1,7 +1,5 @@
 """Runs the Raft loop, connects it to the transport, and reacts when it stalls."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.server.replication.replica.driver import Driver

@@ -1,7 +1,5 @@
 """Moves pending requests to the Raft core, or to the leader."""
 
-from __future__ import annotations
-
 from kvnode.common.scheduling.budget import WorkQueue
 from kvnode.server.core.raft.types import NodeId
 from kvnode.server.replication.replica.clocks.lock_delays import LockDelays

@@ -1,7 +1,5 @@
 """Builds the components that several subsystems use, and that need none of them but the watchers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvnode.server.core.store.engine import EngineFactory

@@ -1,7 +1,5 @@
 """Finds the peers, and adds, monitors, upgrades and removes members."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

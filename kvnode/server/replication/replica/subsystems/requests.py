@@ -1,7 +1,5 @@
 """Accepts the reads and writes of clients and peers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

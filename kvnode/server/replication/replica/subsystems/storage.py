@@ -1,7 +1,5 @@
 """Applies entries and snapshots to the store, and keeps the store and the log intact and small."""
 
-from __future__ import annotations
-
 from kvnode.server.core.raft.types import (
     SnapshotMeta,
 )

@@ -1,7 +1,5 @@
 """Expires sessions, keys and checks, and tracks the members' health, by the leader's clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Wakes blocking queries and change feeds."""
 
-from __future__ import annotations
-
 from kvnode.server.core.store.encoding.records import Session
 from kvnode.server.replication.replica.change_signal import ChangeSignal
 from kvnode.server.replication.replica.isolation import Isolation

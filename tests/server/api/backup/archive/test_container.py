@@ -1,7 +1,5 @@
 """The gzip and tar layers are written as Consul requires, and corrupt or malicious input is rejected."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import tarfile

@@ -2,8 +2,6 @@
 entries.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Long lists reflect one point in time, and do not block other work."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -1,7 +1,5 @@
 """Equal responses are built once per change of the rows that they depend on (RC-67)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The route table and the documents that describe it."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

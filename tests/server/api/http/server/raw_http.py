@@ -1,7 +1,5 @@
 """Builds requests as bytes, and sends them over real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.support.http.wire import Response, read_response

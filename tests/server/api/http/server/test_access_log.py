@@ -1,7 +1,5 @@
 """The access log and ``X-Request-Id``, on both servers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Large JSON responses are compressed for the clients that accept gzip, and for no others."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import struct

@@ -1,7 +1,5 @@
 """A delegated request receives exactly its own bytes, and leaves the connection usable."""
 
-from __future__ import annotations
-
 import asyncio
 
 from kvnode.server.api.http.server.delegation import _ChunkedBody

@@ -1,7 +1,5 @@
 """A client that half-closes after its request, as ``printf … | nc`` does, always gets a response."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

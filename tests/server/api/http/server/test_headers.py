@@ -1,7 +1,5 @@
 """Both servers treat every request head alike, because one parser decides."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.api.http.messages import Response

@@ -1,7 +1,5 @@
 """A listener on loopback serves no page that has made its own name resolve to loopback."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """Steps of many connections run together, and a failing step does not affect the others."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

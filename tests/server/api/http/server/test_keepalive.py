@@ -1,7 +1,5 @@
 """The connections of clients have TCP keepalive, but no limit that would abort a slow reader."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

@@ -1,7 +1,5 @@
 """Cross-origin writes, blocked endpoints, write sources and configured headers, on both HTTP servers."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.api.http.server.perimeter import UI_HEADER, Perimeter

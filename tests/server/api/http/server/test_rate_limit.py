@@ -1,7 +1,5 @@
 """Tests of per-client limits, which affect neither other clients nor probes."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

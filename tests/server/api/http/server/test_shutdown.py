@@ -1,7 +1,5 @@
 """Tests of graceful shutdown: a draining node still responds, and then closes each connection."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

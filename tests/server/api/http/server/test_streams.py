@@ -1,7 +1,5 @@
 """Tests of chunked responses and spooled uploads: their limits, normal endings and aborts."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

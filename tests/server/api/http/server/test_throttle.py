@@ -1,7 +1,5 @@
 """The limits of ``kvnode limit`` delay one client, on both servers and in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import suppress

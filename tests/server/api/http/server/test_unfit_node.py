@@ -1,7 +1,5 @@
 """An unfit node closes the connections whose requests fail, in time for its clients' TTLs."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

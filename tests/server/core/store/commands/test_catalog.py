@@ -1,7 +1,5 @@
 """Catalog commands and their effects on records, indexes and sessions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

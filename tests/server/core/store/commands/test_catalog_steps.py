@@ -1,7 +1,5 @@
 """Each step of a catalog command touches only a few rows, regardless of the catalog's size."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

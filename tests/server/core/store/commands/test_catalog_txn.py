@@ -1,7 +1,5 @@
 """Transaction operations on nodes, services and checks."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

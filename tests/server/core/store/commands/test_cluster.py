@@ -1,7 +1,5 @@
 """Cluster parameters and user events: storage, limits and snapshots."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable
 from contextlib import closing

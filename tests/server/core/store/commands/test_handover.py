@@ -1,7 +1,5 @@
 """Members that hand over the same service ID lose no instance."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.feature_levels import LEVEL

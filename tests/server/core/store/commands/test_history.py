@@ -1,7 +1,5 @@
 """The change history: recording, reading and trimming."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import Compacted, CorruptLog

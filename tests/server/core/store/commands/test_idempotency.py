@@ -1,7 +1,5 @@
 """Writes with an idempotency key are executed once (RC-58), and the stored results are limited."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The effects of set and delete commands on keys, indexes and tombstones."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.store.changes import KeyChange

@@ -1,7 +1,5 @@
 """KV features that Consul lacks: key TTLs, conditional locks, counters, copy and move."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """``PurgeHistory`` erases earlier values and keeps the changes."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A restore stages and validates an archive's content, and switches to it at one index (decision 0009)."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Sessions, locks and lock-delays, including races with the leader's checks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

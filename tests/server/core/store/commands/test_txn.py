@@ -1,7 +1,5 @@
 """Transactions: every verb, every failure, and atomicity (RC-66)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.store.changes import KeyChange, SessionChange

@@ -1,7 +1,5 @@
 """Catalog records, and the cache of decoded rows."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.store.encoding import catalog

@@ -1,7 +1,5 @@
 """The on-disk formats must not change by accident, and corrupt records must be rejected."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

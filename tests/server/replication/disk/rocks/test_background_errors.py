@@ -1,7 +1,5 @@
 """A failed compaction stops the node, unless it only lacked space (RC-8, RC-70)."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 from pathlib import Path

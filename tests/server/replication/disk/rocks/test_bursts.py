@@ -1,7 +1,5 @@
 """Bursts of large values skip RocksDB's write-ahead log and use blob files, and leave neither behind."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import closing

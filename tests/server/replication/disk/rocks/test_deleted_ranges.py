@@ -1,7 +1,5 @@
 """Scans step over deleted rows only once, and never miss a row that is written there later."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

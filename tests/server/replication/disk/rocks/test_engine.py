@@ -3,8 +3,6 @@
 ``tests/server/core/store/test_engine.py`` covers the engine interface itself.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

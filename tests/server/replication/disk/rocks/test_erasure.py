@@ -1,7 +1,5 @@
 """When an erasure ends, no file of the engine has a replaced value (RC-84)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from itertools import islice

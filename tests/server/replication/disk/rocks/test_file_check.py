@@ -1,7 +1,5 @@
 """Records that would make RocksDB loop forever are rejected. Torn writes are accepted."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import struct

@@ -1,7 +1,5 @@
 """A failed switch to another generation of the state leaves the current one intact."""
 
-from __future__ import annotations
-
 import errno
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An entry that rewrites many large keys is stored as patches, which no reader and no crash reveals."""
 
-from __future__ import annotations
-
 import random
 import shutil
 from collections.abc import Callable, Iterator

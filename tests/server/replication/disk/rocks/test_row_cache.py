@@ -1,7 +1,5 @@
 """The row cache is always consistent with RocksDB, and stays within its size limit."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

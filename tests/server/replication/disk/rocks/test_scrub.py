@@ -1,7 +1,5 @@
 """Verification of an open engine's files (RC-82)."""
 
-from __future__ import annotations
-
 import random
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Batches wait for a sweep while level 0 can still be compacted, however late RocksDB's own threads are."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import closing

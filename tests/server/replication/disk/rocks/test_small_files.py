@@ -1,7 +1,5 @@
 """The number of an engine's files depends on the size of its data, and not on its age."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from random import Random
 

@@ -1,7 +1,5 @@
 """The external sort accepts rows in any order, and does not hold all of them in memory."""
 
-from __future__ import annotations
-
 import gc
 import io
 import random

@@ -1,7 +1,5 @@
 """A power failure during a write to the manifest is not corruption. Other damage still is (RC-71)."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 

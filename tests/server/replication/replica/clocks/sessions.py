@@ -1,7 +1,5 @@
 """Creates and renews sessions in a cluster on virtual time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvnode.server.core.store.commands.sessions import SessionCreate

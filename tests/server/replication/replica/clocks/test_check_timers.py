@@ -1,7 +1,5 @@
 """Expiry of local checks, without a cluster. ``test_registrar`` covers it in a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The deadline heap stays correct while it is rebuilt."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """While a slow entry is applied, a session is renewed unless an unapplied entry may invalidate it."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.feature_levels import LEVEL

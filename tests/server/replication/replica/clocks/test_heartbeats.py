@@ -1,7 +1,5 @@
 """A heartbeat that changes nothing restarts its check's TTL without a log entry (RC-61)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A key expires at its deadline across elections and restarts, and never early because of one clock."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.features import Feature

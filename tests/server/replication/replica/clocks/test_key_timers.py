@@ -1,7 +1,5 @@
 """Keys with a TTL expire neither early nor much too late, under any leader."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 

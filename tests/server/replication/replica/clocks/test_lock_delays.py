@@ -1,7 +1,5 @@
 """Lock-delays may be extended, but are never shortened (RC-62)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.store.changes import SessionChange

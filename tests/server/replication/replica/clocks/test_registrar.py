@@ -1,7 +1,5 @@
 """Members in the catalog, their health, and the expiry of checks, in a cluster on virtual time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

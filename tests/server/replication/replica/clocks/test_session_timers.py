@@ -1,7 +1,5 @@
 """Sessions expire neither early nor much too late (RC-61)."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from itertools import pairwise

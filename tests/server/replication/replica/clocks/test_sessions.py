@@ -3,8 +3,6 @@
 See RC-61 and RC-62.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A cluster whose size is set by a StatefulSet."""
 
-from __future__ import annotations
-
 from kvnode.errors import ApiServerFailed
 from kvnode.server.core.raft.types import NodeId
 from kvnode.server.replication.ports import Done, Scale

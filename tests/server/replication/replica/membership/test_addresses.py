@@ -1,7 +1,5 @@
 """The address book: candidate order and size limits (RC-53)."""
 
-from __future__ import annotations
-
 from kvnode.server.core.raft.types import Member, Membership, NodeId
 from kvnode.server.replication.ports import Hello
 from kvnode.server.replication.replica.membership.operation.addresses import (

@@ -1,7 +1,5 @@
 """Autopilot health reports, dead server cleanup, force-leave and manual joins."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

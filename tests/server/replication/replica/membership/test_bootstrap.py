@@ -1,7 +1,5 @@
 """Which node bootstraps a cluster, and when a pledge is void (RC-55)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.raft.types import Member, NodeId

@@ -1,7 +1,5 @@
 """A reused address, a common ancestor or a node's own writes stop no cluster that clients use (RC-76)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

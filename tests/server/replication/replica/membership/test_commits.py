@@ -1,7 +1,5 @@
 """Waiting for the commit of a membership change."""
 
-from __future__ import annotations
-
 from kvnode.errors import KvnodeError, LeadershipLost, Timeout
 from kvnode.server.core.raft.types import Index, LogId, Term
 from tests.support.cluster import SimulatedCluster

@@ -1,7 +1,5 @@
 """Exactly one cluster forms, despite crashes, partitions and delayed messages (RC-50, RC-55, RC-56)."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from typing import Any

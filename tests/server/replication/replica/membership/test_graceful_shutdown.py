@@ -1,7 +1,5 @@
 """Graceful shutdown: a node that was scaled away leaves the cluster, and a restarting one stays (RC-57)."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

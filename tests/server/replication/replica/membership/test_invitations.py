@@ -1,7 +1,5 @@
 """A formed cluster does not absorb another one that starts at an outdated join address (RC-85)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

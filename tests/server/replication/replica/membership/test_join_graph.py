@@ -1,7 +1,5 @@
 """Joining works in both directions and through third nodes, but never hides a cluster (RC-85)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -2,8 +2,6 @@
 ready.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

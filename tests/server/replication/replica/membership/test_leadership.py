@@ -1,7 +1,5 @@
 """Leadership transfer at an operator's request."""
 
-from __future__ import annotations
-
 from kvnode.errors import MembershipRefused, NoLeader, NotLeader, Timeout
 from kvnode.server.core.raft.types import NodeId
 from tests.support.cluster import Completion, Machine, SimulatedCluster

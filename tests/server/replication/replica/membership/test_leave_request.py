@@ -1,7 +1,5 @@
 """Operator commands either take effect safely, or fail and change nothing (RC-80)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import MembershipRefused

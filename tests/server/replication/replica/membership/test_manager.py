@@ -1,7 +1,5 @@
 """Adding, promoting, replacing and removing members (RC-42 to RC-49)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import MembershipRefused, NoLeader, NotLeader

@@ -1,7 +1,5 @@
 """The role of a node that is an agent only because that is Consul's default."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Which peers a node stays connected to, and how it finds unreachable ones (RC-53, RC-56)."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """A stopping node waits while the others have no quorum without it, but only if waiting can help."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.raft.types import NodeId

@@ -1,7 +1,5 @@
 """A node reacts if its cluster no longer lists it, and for no weaker reason (RC-47)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

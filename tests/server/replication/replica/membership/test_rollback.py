@@ -2,8 +2,6 @@
 RC-54).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The leader removes members that were scaled away but died before they could request their removal."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.server.replication.replica.membership.pods import start, voters

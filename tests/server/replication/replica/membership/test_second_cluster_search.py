@@ -1,7 +1,5 @@
 """Of two clusters that are configured as one, at most one serves. A stray node stops none (RC-76)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A leader with a slow disk transfers leadership if, and only if, that makes writes faster (RC-69)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """A node with a full volume accepts no entries and gives up leadership; the cluster continues (RC-70)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import DiskNearlyFull

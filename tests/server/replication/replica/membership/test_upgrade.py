@@ -1,7 +1,5 @@
 """The cluster's feature level is raised once all members support it, and gates newer features."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

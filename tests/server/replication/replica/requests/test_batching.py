@@ -1,7 +1,5 @@
 """The commit delay: concurrent writes share Raft rounds while reads keep a node busy, and only then."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.cluster import Completion, Machine, SimulatedCluster

@@ -1,7 +1,5 @@
 """A follower's request confirms the leader if the two form a quorum, and only then (RC-33, RC-61)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A leader accepts no copy that its volume cannot hold (RC-70)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import DiskNearlyFull

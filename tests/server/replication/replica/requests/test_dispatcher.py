@@ -1,7 +1,5 @@
 """Batching and fairness: a client that writes large values delays itself, not other clients."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

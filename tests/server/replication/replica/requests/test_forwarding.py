@@ -1,7 +1,5 @@
 """Forwarding to the leader: batching, retries, and lost responses (RC-33, RC-58)."""
 
-from __future__ import annotations
-
 from functools import partial
 from types import SimpleNamespace
 from typing import Any

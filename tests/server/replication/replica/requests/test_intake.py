@@ -1,7 +1,5 @@
 """Which requests are admitted and which are rejected (RC-57, RC-67, RC-70)."""
 
-from __future__ import annotations
-
 from kvnode.errors import DiskNearlyFull, Overloaded
 from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from kvnode.server.replication.replica.lifecycle import Trigger

@@ -1,7 +1,5 @@
 """Other writes continue while a large delete is precomputed, and the delete is still atomic."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import KvnodeError, Timeout

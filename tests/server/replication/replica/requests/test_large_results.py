@@ -1,7 +1,5 @@
 """The result of a transaction that reads a large tree is encoded and decoded in slices."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

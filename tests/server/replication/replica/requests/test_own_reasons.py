@@ -1,7 +1,5 @@
 """A node that cannot serve because of its own state reports that state, and clients still retry."""
 
-from __future__ import annotations
-
 from yarl import URL
 
 from kvnode.client.failures import error_from_response

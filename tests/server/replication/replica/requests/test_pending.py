@@ -1,7 +1,5 @@
 """Every request completes exactly once, and its error states whether it took effect (RC-58)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Peer requests: payloads are validated, and member-only methods are restricted to members."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

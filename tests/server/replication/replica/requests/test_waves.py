@@ -1,7 +1,5 @@
 """After a burst of responses, requests wait briefly for the rest of their wave, and only then."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.replication.replica.requests.batching import FEW

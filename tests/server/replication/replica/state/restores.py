@@ -1,7 +1,5 @@
 """Clusters and rows for the tests of restores."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A simulated cluster on small volumes that real data fills."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 from typing import Any

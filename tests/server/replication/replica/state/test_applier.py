@@ -1,7 +1,5 @@
 """While a slow entry is applied, other work continues and later entries wait."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import KvnodeError, Overloaded, Timeout

@@ -1,7 +1,5 @@
 """A follower applies entries once per tick, unless a request or a watch needs them sooner."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.replication.replica.facade import Consistency

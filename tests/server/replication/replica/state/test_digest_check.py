@@ -1,7 +1,5 @@
 """Members with diverging data are detected, and the minority stops (RC-74)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Each defence against a full volume acts when it must, and only then (RC-51, RC-70, RC-82)."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

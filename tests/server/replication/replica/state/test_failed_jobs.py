@@ -1,7 +1,5 @@
 """Whichever disk job of a follower fails, it serves no wrong state, and a restart repairs it (RC-8)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from unittest import mock

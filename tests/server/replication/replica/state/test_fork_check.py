@@ -1,7 +1,5 @@
 """After a majority of the volumes was rolled back, the other nodes never serve the undone writes (RC-77)."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

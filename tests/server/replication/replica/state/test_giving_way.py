@@ -1,7 +1,5 @@
 """A snapshot for a non-voter gives way to writes and to voters, and otherwise completes (RC-70)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import DiskNearlyFull

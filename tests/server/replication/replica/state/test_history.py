@@ -1,7 +1,5 @@
 """The history stays within the leader's limits on every node."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

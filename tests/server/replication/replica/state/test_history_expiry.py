@@ -1,7 +1,5 @@
 """The leader erases old values on every node of an idle cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.store.commands.kv import KvDelete, KvSet

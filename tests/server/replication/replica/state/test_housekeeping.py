@@ -1,7 +1,5 @@
 """Compaction never passes the flushed index, and memory use stays limited (RC-10, RC-39, RC-67)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

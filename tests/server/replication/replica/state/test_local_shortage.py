@@ -1,7 +1,5 @@
 """One server's lack of space costs the cluster neither writes nor history, and heals by itself (RC-70)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import DiskNearlyFull

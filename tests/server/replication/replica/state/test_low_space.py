@@ -1,7 +1,5 @@
 """The condition ``space_low`` informs the operator, and restricts nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.common.diagnosis import Problem, analyze

@@ -1,7 +1,5 @@
 """Sessions from an unfinished migration wait for their holders. Their TTL is 20 s."""
 
-from __future__ import annotations
-
 from kvnode.server.core.store.commands.kv import KvDelete, KvSet
 from kvnode.server.core.store.commands.restore import header_row
 from kvnode.server.core.store.commands.sessions import SessionCreate

@@ -1,7 +1,5 @@
 """A purged value leaves the files of every node, which reports it until then (RC-84)."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager, closing
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """A crash at every step of a snapshot's installation leaves the old or the new state, never a gap (RC-37)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

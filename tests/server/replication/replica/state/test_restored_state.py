@@ -1,7 +1,5 @@
 """The restored state is the same whether its keys are copied or deferred."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A restore takes effect completely or not at all on every node, despite crashes (decision 0009)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

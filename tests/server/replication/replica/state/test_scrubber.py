@@ -1,7 +1,5 @@
 """Latent corruption is reported, and stops a node only if the cluster can rebuild it (RC-82)."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

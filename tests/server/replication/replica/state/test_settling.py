@@ -1,7 +1,5 @@
 """A replica lets its engine settle before it applies more entries."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import Timeout

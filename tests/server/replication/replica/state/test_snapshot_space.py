@@ -1,7 +1,5 @@
 """Snapshots, promotions and restores on volumes that hold only one copy of the state (RC-44, RC-79)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 

@@ -1,7 +1,5 @@
 """Sending and receiving Raft snapshots, including failures at each step (RC-36 to RC-41, RC-70)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """A node frees space for a restore that waits for it, even if its reserve is free (RC-70)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.core.store.commands.kv import KvSet

@@ -1,7 +1,5 @@
 """No burst of writes fills a volume between two measurements of its free space (RC-70)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.errors import DiskNearlyFull

@@ -1,7 +1,5 @@
 """Followers whose volumes hold only one copy of the state."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from kvnode.server.core.store.commands.kv import KvSet

@@ -7,8 +7,6 @@ As in Consul, a caller with ``acl:write`` reads the secrets of tokens. Some toke
 (``Token.secret_id``).
 """
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping

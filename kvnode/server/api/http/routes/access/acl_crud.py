@@ -5,15 +5,13 @@ read, and takes effect only if no row has changed since (``store.commands.acl``)
 validated again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
 from datetime import datetime
 from functools import partial
 from itertools import chain, islice
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import structlog
 
@@ -77,7 +75,6 @@ from kvnode.server.replication.replica.futures import catch_up, wait_for
 
 _LOG = structlog.get_logger("kvnode.http")
 
-D = TypeVar("D", Policy, Template, Role, AuthMethod, BindingRule)
 
 _EXPIRY_SCAN_TOKENS: Final = 100
 """The number of tokens that are checked for expiry whenever a token is created."""
@@ -233,7 +230,9 @@ class AclRows:
             raise ApiError(409, _LOCKOUT, reason=Reason.LAST_MANAGEMENT_TOKEN)
         return command
 
-    def remove(self, kind: type[D], row_id: str, request: Request) -> Read:
+    def remove(
+        self, kind: type[Policy | Template | Role | BindingRule], row_id: str, request: Request
+    ) -> Read:
         """Delete an object that has no dependent rows, whether or not it exists."""
         removal = AclChange((), [(KINDS[kind], row_id)], lambda _: True)
         return self.change(lambda _: removal, request)
@@ -302,7 +301,9 @@ def plan_method_removal(name: str, source: IndexedRows) -> Steps[AclChange]:
     return AclChange((), rows, lambda _: True)
 
 
-def plan_put(former: D | None, value: D, show: Callable[[D], Any]) -> AclChange:  # noqa: UP047
+def plan_put[D: (Policy, Template, Role, AuthMethod, BindingRule)](
+    former: D | None, value: D, show: Callable[[D], Any]
+) -> AclChange:
     """Plan a write of ``value`` that replaces ``former``, if any, and responds with the stored value."""
     stored = value._replace(create_index=former.create_index if former else 0)
     return AclChange([put(value)], (), lambda index: show(with_indexes(stored, index)))

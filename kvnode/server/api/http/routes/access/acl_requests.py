@@ -1,7 +1,5 @@
 """Decodes and validates the request bodies under ``/v1/acl``, with Consul's error messages."""
 
-from __future__ import annotations
-
 import re
 import uuid
 from collections.abc import Iterator

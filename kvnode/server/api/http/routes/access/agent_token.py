@@ -1,7 +1,5 @@
 """``PUT /v1/agent/token/<kind>``, which ``consul acl set-agent-token`` calls."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -5,8 +5,6 @@ proposals succeeds. A writer therefore has one proposal in flight, which holds t
 requests. Each is validated without the others, because a new object affects only those that want its name.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

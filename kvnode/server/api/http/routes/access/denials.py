@@ -1,7 +1,5 @@
 """``GET /usage/denials``: the clients that the members deny, or would deny under the policy ``deny``."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

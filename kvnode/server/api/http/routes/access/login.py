@@ -3,8 +3,6 @@
 An auth method verifies a bearer token (``auth``), and ``token_issuer`` applies its binding rules.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from collections.abc import Coroutine

@@ -1,7 +1,5 @@
 """``/v1/acl/login/…``: shows an operator why logins succeed or fail. Nothing is stored."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 

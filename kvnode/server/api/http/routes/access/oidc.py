@@ -4,8 +4,6 @@ A client requests the provider's URL and opens it in a browser. The provider red
 the client with a code, which the client sends to the callback route of any node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

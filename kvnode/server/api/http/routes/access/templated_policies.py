@@ -3,8 +3,6 @@
 Consul has only the built-in ones, so it lacks the routes that write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import Any
 

@@ -4,8 +4,6 @@ Each binding rule whose selector matches the client's identity, such as ``servic
 adds rights to the new token.
 """
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Awaitable, Callable, Iterator

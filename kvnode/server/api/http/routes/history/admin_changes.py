@@ -1,7 +1,5 @@
 """``GET /v1/changes``: the administrative changes of the whole cluster, newest first."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple

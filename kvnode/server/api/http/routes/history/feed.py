@@ -26,8 +26,6 @@ acknowledged earlier, on any node, has been sent. When the node becomes isolated
 short intervals, so that its client can move to another node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import deque

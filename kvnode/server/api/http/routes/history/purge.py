@@ -4,8 +4,6 @@ This is not a parameter of ``DELETE /v1/kv``, because Consul would ignore it and
 the key.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 from heapq import nsmallest

@@ -1,7 +1,5 @@
 """``GET /times``: the approximate commit times of indexes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial

@@ -1,7 +1,5 @@
 """``GET /log/<prefix>``: the recent writes under a prefix, and the changes of one write."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

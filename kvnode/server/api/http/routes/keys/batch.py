@@ -1,7 +1,5 @@
 """``/batch``: sets and deletes thousands of keys atomically, each with compare-and-set."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -4,8 +4,6 @@
 the raw value, and the status reports the outcome. Their parameters are declared in ``key_parameters``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

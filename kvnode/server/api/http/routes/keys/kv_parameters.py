@@ -3,8 +3,6 @@
 A request without kvnode's parameters behaves as it does in Consul.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode, b64encode
 from binascii import Error as Base64Error

@@ -1,7 +1,5 @@
 """``/plan``: applies a reviewed plan, on the condition that the keys that it depends on are unchanged."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

@@ -4,8 +4,6 @@ Keys have no entity tags, so only ``*``, which stands for any existing key, can 
 part of the command, so it is evaluated atomically with the write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

@@ -1,7 +1,5 @@
 """``/quotas`` and ``/usage/keys``: the limits and the size of the keys under a prefix."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from heapq import heappop, heappush

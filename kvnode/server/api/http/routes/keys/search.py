@@ -1,7 +1,5 @@
 """``GET /search/<prefix>``: the keys whose names or values match a regular expression."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

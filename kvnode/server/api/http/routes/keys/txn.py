@@ -5,8 +5,6 @@ So is a transaction that must fail whatever the data is: it is evaluated so that
 reported, but it is not proposed. Large results are encoded in steps.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

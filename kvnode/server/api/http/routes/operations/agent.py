@@ -3,8 +3,6 @@
 The reads use only local state, so they work without a leader, as on Consul's agents.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import platform

@@ -1,7 +1,5 @@
 """``/limits``: the rate limits of single tokens and addresses."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from typing import Final

@@ -4,8 +4,6 @@ The fields are those of Consul's response that Linux provides. A section that ca
 is listed under ``Errors``.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import socket

@@ -1,7 +1,5 @@
 """``GET /settings``: the settings in effect on every member."""
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

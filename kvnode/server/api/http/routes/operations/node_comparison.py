@@ -3,8 +3,6 @@
 A node cannot tell by itself that it is the exception, so these conditions exist only in ``/pods``.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Final

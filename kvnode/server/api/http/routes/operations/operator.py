@@ -1,7 +1,5 @@
 """``/v1/operator`` and ``/upgrade``: Raft membership, autopilot and upgrades."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """``GET /pods``: discovers all nodes, queries each one, and shows one line per node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from functools import partial

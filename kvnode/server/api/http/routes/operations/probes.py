@@ -12,8 +12,6 @@
   node needs no leader while the whole cluster lacks a quorum, so that a Service still offers stale reads.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Final, NamedTuple

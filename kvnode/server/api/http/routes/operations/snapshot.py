@@ -8,8 +8,6 @@ the connection. ``kvnode.server.replication.replica.long_reads`` limits the disk
 A restore receives the archive into a temporary file and verifies all of it before it proposes anything.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncGenerator, Callable, Generator, Iterator

@@ -1,7 +1,5 @@
 """``/usage/clients`` and ``/usage/cluster``: the load by token and by address, on one node or on all."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """Reads of the services and checks in the scope of a request to the agent API."""
 
-from __future__ import annotations
-
 import sys
 import zlib
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The routes that read an agent's services and checks. ``agent_lists`` builds their responses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final

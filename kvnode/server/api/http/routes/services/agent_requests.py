@@ -1,7 +1,5 @@
 """Directs a request to the agent API at the node that holds its service or check, or explains the miss."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple

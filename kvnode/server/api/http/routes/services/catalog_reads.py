@@ -4,8 +4,6 @@ As in Consul, each kind of read has its own index to block on. For example, a qu
 only on changes to its instances and to the checks and nodes that they depend on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import chain

@@ -8,8 +8,6 @@ The ``X-Consul-Index`` of the list is not a Raft index. It is derived from the l
 Consul, whose watchers use this number to find the last event that they saw.
 """
 
-from __future__ import annotations
-
 import sys
 import uuid
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """``/v1/health/changes``: each instance's status, and when and how often its checks changed."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import cache, partial

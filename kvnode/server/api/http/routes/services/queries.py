@@ -1,7 +1,5 @@
 """``/v1/query``: prepared queries (see ``kvnode.server.core.catalog.prepared_queries``)."""
 
-from __future__ import annotations
-
 import random
 import uuid
 from collections.abc import Iterator

@@ -9,8 +9,6 @@ lists are read from the local store, without a leader, once it has applied this 
 Behind a load balancer, the cluster owns the entries instead; see ``kvnode.server.core.catalog.ownership``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
 from typing import Final

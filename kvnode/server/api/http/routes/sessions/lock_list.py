@@ -1,7 +1,5 @@
 """``/v1/session/locks``: the held keys, optionally with their waiters and ages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final

@@ -4,8 +4,6 @@ Every contender locks the key ``<prefix>/<session ID>``, also while it waits. On
 ``<prefix>/.lock`` lists the holders.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Mapping

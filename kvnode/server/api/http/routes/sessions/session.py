@@ -1,7 +1,5 @@
 """The session routes, ``/v1/session/…``."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from functools import partial

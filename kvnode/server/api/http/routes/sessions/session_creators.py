@@ -3,8 +3,6 @@
 Consul's session routes never encode a creator, so neither their cached responses nor a filter can leak one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache, partial
 from typing import Any

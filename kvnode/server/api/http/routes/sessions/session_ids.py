@@ -1,7 +1,5 @@
 """Parses session IDs as Consul does: case-insensitively, and with Consul's error messages."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

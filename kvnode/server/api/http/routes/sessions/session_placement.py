@@ -1,7 +1,5 @@
 """Chooses between a node and the cluster for a new session that depends on an application's checks."""
 
-from __future__ import annotations
-
 from kvnode.server.api.http.operations import Request
 from kvnode.server.api.http.routes.services.agent_requests import AgentRequests
 from kvnode.server.core.acl.filtered_store import unfiltered_catalog

@@ -5,8 +5,6 @@ This imitates the demo application of common StatefulSet tutorials, including it
 commands work with kvnode.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 

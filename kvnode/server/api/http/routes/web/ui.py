@@ -1,7 +1,5 @@
 """Serves the web UI and ``/``."""
 
-from __future__ import annotations
-
 from functools import cache, partial
 from hashlib import blake2b
 from importlib import resources

@@ -3,8 +3,6 @@
 These routes are internal to the UI, which the same node serves, so they can change in any release.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections import Counter, defaultdict

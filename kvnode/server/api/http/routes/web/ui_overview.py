@@ -1,7 +1,5 @@
 """The diagnosis and the graphs of the web UI's overview. These routes are internal."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The state machine of a client connection: when requests start, backpressure, deadlines and closing."""
 
-from __future__ import annotations
-
 import asyncio
 from enum import Enum
 from typing import Final, cast

@@ -1,7 +1,5 @@
 """The components and the response headers that all fast-path connections of a server share."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from email.utils import formatdate

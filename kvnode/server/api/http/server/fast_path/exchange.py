@@ -1,7 +1,5 @@
 """One plain request, from the call of its handler to its response."""
 
-from __future__ import annotations
-
 import asyncio
 from enum import Enum
 from functools import partial

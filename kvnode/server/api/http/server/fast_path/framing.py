@@ -1,7 +1,5 @@
 """Cuts request heads out of received bytes, and enforces their size limits."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Writes the responses of one connection in request order, and accounts for their unsent bytes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import Final, cast

@@ -1,7 +1,5 @@
 """Creates the fast-path connections, checks their deadlines, and closes them at shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 
 from kvnode.server.api.http.server.fast_path.connection import FastPathConnection

@@ -1,7 +1,5 @@
 """Handles join requests. A follower forwards them to the leader, with at most one hop."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, NamedTuple
 
 from kvnode.errors import MembershipRefused, NotLeader, RemoteProtocolError

@@ -1,7 +1,5 @@
 """Decides which nodes bootstrap a cluster, and defines the pledges that bind them (RC-55). No I/O."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -19,8 +19,6 @@ the floor (RC-88). The old node may hold the cluster's data.
 A pledge is released only when the bootstrapper's response shows that the cluster was never created.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -7,8 +7,6 @@ only if it has a member's name, or if it may be a late server of a cluster that 
 A node that lists this cluster joins without an invitation. ``manual_joins`` handles an operator's ``join``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Final
 

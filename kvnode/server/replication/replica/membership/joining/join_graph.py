@@ -5,8 +5,6 @@ addresses. An empty node reports both kinds of neighbors, so another one can wal
 learns serves only to form a cluster, and never counts as a configured address (RC-76).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
 from typing import Final, NamedTuple

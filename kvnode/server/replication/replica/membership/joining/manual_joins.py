@@ -1,7 +1,5 @@
 """Addresses passed to ``/agent/join``, which are tried in addition to those from discovery."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Tells a node without a cluster about the member that has its name, and chooses the role of such a node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Decides which peers to stay connected to, and searches for unreachable ones (RC-53, RC-56)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 

@@ -20,8 +20,6 @@ One case goes undetected here: a copy taken during the node's latest run, if the
 newer entries to the current leader. If that loses committed entries, ``state.fork_check`` notices.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError, VolumeRolledBack

@@ -5,8 +5,6 @@ a node of another cluster responds, the two exchange their standings, and ``yiel
 side. A node that is the only voter completes a round before it serves, because no election delays it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

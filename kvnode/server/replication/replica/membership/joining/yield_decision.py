@@ -7,8 +7,6 @@ conflict and serve stale reads. A read replica quarantines its data and joins th
 ``kvnode operator reinstate`` clears the decision.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 from kvnode.common.conditions import Severity, declare

@@ -50,8 +50,6 @@ have a leader, so c yields (case 2). If a client has, a and b yield (case 1). Ha
 used a copy of c at an address that a and b do not know, C would fail, and neither cluster would yield.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from kvnode.common.net.cluster_ids import is_related, is_successor

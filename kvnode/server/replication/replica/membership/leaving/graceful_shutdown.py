@@ -14,8 +14,6 @@ StatefulSet's size; if it is wanted again, it shuts down normally. After ``remov
 as a member, and the leader removes it later (``scaling``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

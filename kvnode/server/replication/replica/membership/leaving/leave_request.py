@@ -4,8 +4,6 @@ The node keeps serving until its removal is committed, and only then shuts down.
 without being removed would still count towards every quorum.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from kvnode.errors import KvnodeError, MembershipRefused, NotNow, Timeout

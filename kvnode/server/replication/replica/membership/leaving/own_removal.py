@@ -1,7 +1,5 @@
 """Stops a node that was removed from its cluster (RC-47)."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from kvnode.errors import Removed

@@ -12,8 +12,6 @@ cases:
   the previous ones are back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Set
 
 from kvnode.errors import KvnodeError

@@ -8,8 +8,6 @@ Only a response counts, and a member gives one only after a linearizable read. A
 or an outdated follower therefore cannot make a replica give up its data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -11,8 +11,6 @@ The sources, in order of preference:
 Dialing the wrong node is harmless, because the handshake detects it.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable
 from itertools import islice

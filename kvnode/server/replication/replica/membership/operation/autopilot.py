@@ -16,8 +16,6 @@ data itself: the removed minority could not serve requests anyway, and it rejoin
 (RC-47).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final

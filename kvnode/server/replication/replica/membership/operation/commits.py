@@ -1,7 +1,5 @@
 """Waits for membership changes to be committed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvnode.errors import KvnodeError, LeadershipLost, Timeout

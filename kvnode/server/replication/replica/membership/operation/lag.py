@@ -9,8 +9,6 @@ committed entry, so a quorum is never stuck, however busy the cluster is. If no 
 entries, nobody is behind, so the leader also monitors its commit index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Requests to the leader, and leadership transfer."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.errors import MembershipRefused, NotLeader, Reason, Timeout

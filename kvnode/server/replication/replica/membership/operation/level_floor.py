@@ -9,8 +9,6 @@ A leader raises the level immediately, and a quorum suffices. No connected membe
 because the transport rejects such peers, and one dead member must not stop the cluster for good.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -6,8 +6,6 @@ with the same name has replaced it, when its StatefulSet was scaled down (``scal
 been unreachable for a long time (``autopilot``).
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from kvnode.errors import KvnodeError, MembershipRefused, NotLeader

@@ -1,7 +1,5 @@
 """Logs that a member has had no leader for a while, which voters it cannot reach, and the recovery."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.common.conditions import Severity, declare

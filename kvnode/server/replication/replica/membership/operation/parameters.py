@@ -1,7 +1,5 @@
 """The autopilot configuration and its defaults."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.server.config import SETTINGS

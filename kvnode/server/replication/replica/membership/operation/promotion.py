@@ -4,8 +4,6 @@ Its log must keep up, and its store must have applied that log. A learner acknow
 before it applies them, and if it then fails, for example on a full volume, it must not count toward a quorum.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import partial
 from typing import Final

@@ -7,8 +7,6 @@ safety checks, so a majority of live voters always remains. No member is removed
 fails, or if the StatefulSet is missing or has 0 replicas.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any, Final
 

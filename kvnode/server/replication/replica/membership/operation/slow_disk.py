@@ -7,8 +7,6 @@ includes network latency, so a transfer is suggested only if it would help. No m
 because time is counted in ticks, a paused process does not look like a slow disk.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvnode.server.core.raft.types import Index, NodeId

@@ -8,8 +8,6 @@ own volume is nearly full. A completely full leader cannot even commit deletes, 
 voter that still accepts entries.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import partial

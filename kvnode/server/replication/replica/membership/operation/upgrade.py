@@ -10,8 +10,6 @@ A new cluster has no version to roll back to, so it starts at the highest level 
 members support (``formation``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Parameters, fields and limits of the requests under ``/v1/acl``."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Tests of the change feed, which delivers every change once and in order from any retained position."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Tests of ``?history`` and ``?as_of`` on both HTTP servers."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 

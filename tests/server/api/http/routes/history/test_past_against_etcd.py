@@ -1,7 +1,5 @@
 """Range reads at old indexes, compared with a real etcd's at the revisions of the same random writes."""
 
-from __future__ import annotations
-
 import json
 import random
 from base64 import b64decode, b64encode

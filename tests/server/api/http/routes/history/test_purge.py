@@ -1,7 +1,5 @@
 """``DELETE /history/<key>``."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvnode.server.api.http.routes.history import purge

@@ -1,7 +1,5 @@
 """Tests of ``GET /times``."""
 
-from __future__ import annotations
-
 from tests.support.server import Start
 
 

@@ -1,7 +1,5 @@
 """Unit tests of KV request parsing and JSON encoding, without a server."""
 
-from __future__ import annotations
-
 import base64
 import json
 

@@ -1,7 +1,5 @@
 """The parameter declarations of the KV routes."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 from kvnode.server.api.http import HttpSettings

@@ -1,7 +1,5 @@
 """``/kv`` declares the charset of text and warns of probable mistakes. ``/v1/kv`` does neither."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.server import HttpNode, Start

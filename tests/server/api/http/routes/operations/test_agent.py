@@ -1,7 +1,5 @@
 """Tests of ``/v1/agent`` and of the stubs for unsupported Consul features."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 

@@ -1,7 +1,5 @@
 """Setting, listing, lifting and restoring the limits of single clients."""
 
-from __future__ import annotations
-
 import uuid
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """``/usage/cluster`` attributes the load to tokens, addresses and keys."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``kvnode status`` names the member whose ACLs are weaker, and the server with another setting."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

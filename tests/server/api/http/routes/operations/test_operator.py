@@ -1,7 +1,5 @@
 """Tests of ``/v1/operator`` on the leader of three nodes."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Tests of ``/health/leader``, which returns 200 only on a confirmed leader."""
 
-from __future__ import annotations
-
 import pytest
 from multidict import CIMultiDict
 

@@ -1,7 +1,5 @@
 """``/v1/snapshot`` with an in-process replica: responses, headers, errors, retries and cancellation."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

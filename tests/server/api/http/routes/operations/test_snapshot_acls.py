@@ -1,7 +1,5 @@
 """Which tokens and policies of an archive are restored, and which are not."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

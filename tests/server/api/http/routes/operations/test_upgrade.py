@@ -1,7 +1,5 @@
 """Tests of ``/upgrade``: the members' versions and feature levels, and finalizing an upgrade."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

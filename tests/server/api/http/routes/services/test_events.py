@@ -1,7 +1,5 @@
 """Tests of the user event routes, ``/v1/event``."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from base64 import b64decode

@@ -1,7 +1,5 @@
 """Tests of prepared queries. ``tests/suites/conformance`` compares the responses with Consul's."""
 
-from __future__ import annotations
-
 import gc
 import random
 from types import TracebackType

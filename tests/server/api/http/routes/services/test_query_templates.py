@@ -1,7 +1,5 @@
 """The variables of prepared query templates."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

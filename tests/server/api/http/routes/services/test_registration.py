@@ -1,7 +1,5 @@
 """Registrations as current clients send them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

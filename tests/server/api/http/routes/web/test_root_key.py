@@ -1,7 +1,5 @@
 """Tests of the setting ``root_key``, which serves one key at ``/``."""
 
-from __future__ import annotations
-
 from kvnode.server.replication.replica.facade import NodeValue
 from tests.support.server import HttpNode, Start
 

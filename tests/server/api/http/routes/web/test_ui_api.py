@@ -1,7 +1,5 @@
 """Tests of the routes under ``/ui/api/``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from base64 import b64decode

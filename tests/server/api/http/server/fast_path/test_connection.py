@@ -1,7 +1,5 @@
 """A connection serves, delegates, delays or rejects each request."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

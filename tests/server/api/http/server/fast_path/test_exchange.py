@@ -1,7 +1,5 @@
 """A plain request is counted, served and completed, even after a disconnect."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Request boundaries and size limits hold however the bytes arrive."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Responses are written in request order, with backpressure."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

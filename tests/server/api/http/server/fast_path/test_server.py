@@ -1,7 +1,5 @@
 """The server closes idle and slow connections, and all connections at shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest
