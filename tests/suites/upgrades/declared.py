@@ -161,7 +161,7 @@ def _signature(function: Any, name: str) -> Iterator[str]:
         if parameter.name == "self":
             continue
         if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
-            yield f"{name} has {parameter}"
+            yield f"{name} has {parameter.replace(annotation=parameter.empty)}"
             continue
         yield from _parameter_lines(
             name, f"{parameter.name}=", parameter.default is parameter.empty
