@@ -5,6 +5,7 @@ import re
 import subprocess
 import time
 from collections.abc import Iterable, Iterator
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +33,7 @@ from tests.support.deployment.charts import (
     the,
     voters,
 )
+from tests.support.deployment.golden import differences
 from tests.support.deployment.variants import SETS, agent_config, rendered, values_of
 
 pytestmark = pytest.mark.integration
@@ -54,24 +56,38 @@ def test_helm_lint_passes(helm_name: str) -> None:
     assert "[WARNING]" not in done.stdout
 
 
-@pytest.mark.parametrize("helm_name", HELMS)
-@pytest.mark.parametrize("name", SETS)
-def test_output_matches_the_golden_file(
-    name: str, helm_name: str, request: pytest.FixtureRequest
-) -> None:
-    """The golden files show the effect of a template change on each value set, for both Helms."""
-    path = SUITE / "golden" / f"{name}.yaml"
+@cache
+def golden_text(helm_name: str, name: str) -> str:
+    """Return the objects of a value set as YAML, without the parts that change independently of it."""
     script = json.dumps((CHART / "files/level_check.py").read_text())  # it is in every value set
     objects = json.loads(json.dumps(rendered(helm_name, name)).replace(script, '"level_check.py"'))
     text = yaml.dump_all(objects, Dumper=DUMPER, width=120, sort_keys=True)
-    text = text.replace(__version__, "0.1.0")  # keeps the golden files stable across releases
+    return text.replace(__version__, "0.1.0")
+
+
+def golden_path(name: str) -> Path:
+    return SUITE / "golden" / ("default.yaml" if name == "default" else f"{name}.diff")
+
+
+@pytest.mark.parametrize("name", SETS)
+def test_output_matches_the_golden_file(name: str, request: pytest.FixtureRequest) -> None:
+    """One golden file has the default rendering, and the others show how each value set differs from it."""
+    text = golden_text("helm-4", name)
+    if name != "default":
+        text = differences(golden_text("helm-4", "default"), text)
     if request.config.getoption("--rewrite-golden", default=False):
-        path.write_text(text)
-    assert text == path.read_text()
+        golden_path(name).write_text(text)
+    assert text == golden_path(name).read_text()
+
+
+@pytest.mark.parametrize("name", SETS)
+def test_both_helms_render_the_same_objects(name: str) -> None:
+    older, newer = HELMS
+    assert golden_text(older, name) == golden_text(newer, name)
 
 
 def test_every_golden_file_has_a_value_set() -> None:
-    assert sorted(path.stem for path in (SUITE / "golden").glob("*.yaml")) == SETS
+    assert set((SUITE / "golden").iterdir()) == set(map(golden_path, SETS))
 
 
 @pytest.mark.parametrize("version", KUBERNETES)
