@@ -146,7 +146,7 @@ bench-large: compiled ## compare the cost of puts and gets at a million keys of 
 ENDURANCE_ARGS ?=
 .PHONY: endurance
 endurance: compiled system-packages ## 90 minutes of faults, backups, a rotation and an upgrade; fails if resources grow (needs root)
-	$(ON_COMPILED) benchmarks/soak.py --minutes 90 --rest-seconds 60 --upgrade-from 0.9.0 --rotate --check-trends \
+	$(ON_COMPILED) benchmarks/soak.py --minutes 90 --rest-seconds 60 --upgrade-from 0.10.0 --rotate --check-trends \
 		--volume-mib 384 --set history_entries_max=15000 --set block_cache_bytes=4MiB --set write_buffer_bytes=4MiB \
 		$(ENDURANCE_ARGS)
 

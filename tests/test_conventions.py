@@ -401,7 +401,6 @@ def test_every_cited_rule_exists() -> None:
 
 SHARED_TEST_CODE = {
     "tests.support.": "",
-    "tests.store.memory.": "tests/suites/upgrades/applied.py",  # in the archive of 0.9.0
     "tests.suites.simulation.": "tests/suites/lived_in/",  # a scenario of the simulator
     "tests.suites.simulation.soak.": "tests/soak.py",
     "tests.suites.lived_in.": "tests/suites/benchmarks/test_soak.py",

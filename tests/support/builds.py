@@ -38,7 +38,7 @@ _GROUPS = {
     "raft": "server.core.",
     **dict.fromkeys(("disk", "ports", "replica", "space", "transport"), "server.replication."),
 }
-"""The places of the packages in the working tree. The previous release has them at its top level."""
+"""The places of the packages below ``kvnode``."""
 _IMPORT = re.compile(rb"^(\s*(?:from|import) )kvnode\b", re.MULTILINE)
 
 
@@ -53,8 +53,11 @@ class Build:
 
     def module(self, name: str) -> ModuleType:
         """Import a module by its name from its package on, such as ``disk.journal``."""
-        group = _GROUPS[name.partition(".")[0]] if self.is_current else ""
-        return import_module(f"{self.package}.{group}{name}")
+        return import_module(self.full_name(name))
+
+    def full_name(self, name: str) -> str:
+        """Return the name under which ``module`` imports a module."""
+        return f"{self.package}.{_GROUPS[name.partition('.')[0]]}{name}"
 
     @property
     def replica(self) -> Callable[..., Replica]:
@@ -105,7 +108,7 @@ CURRENT = Build("kvnode", __version__, LEVEL)
 PREVIOUS_BUILD = Build("kvnode_previous", PREVIOUS, LEVEL_FLOOR)
 sys.meta_path.insert(0, _Finder(PREVIOUS_BUILD))
 for _name in SEAMS:
-    sys.modules[f"{PREVIOUS_BUILD.package}.{_name}"] = CURRENT.module(_name)
+    sys.modules[PREVIOUS_BUILD.full_name(_name)] = CURRENT.module(_name)
 
 
 @cache

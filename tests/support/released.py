@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).parents[2]
-PREVIOUS: Final = "0.9.0"
+PREVIOUS: Final = "0.10.0"
 """The release from which a rolling upgrade works."""
 _ARCHIVES: Final = ROOT / "tests/suites/upgrades/releases"
 _UNPACKED: Final = ROOT / ".cache" / "releases"

@@ -13,14 +13,9 @@ from pathlib import Path
 
 import msgpack
 
-try:
-    from kvnode.server.core.store.store import Store
-    from kvnode.server.replication.replica.codec import decode, encode_result, stamp_of
-    from tests.support.store.memory import MemoryEngine
-except ModuleNotFoundError:  # the layout of 0.9.0
-    from kvnode.replica.codec import decode, encode_result, stamp_of
-    from kvnode.store.store import Store
-    from tests.store.memory import MemoryEngine
+from kvnode.server.core.store.store import Store
+from kvnode.server.replication.replica.codec import decode, encode_result, stamp_of
+from tests.support.store.memory import MemoryEngine
 
 FOLDER = Path(__file__).with_name("logs")
 

@@ -48,11 +48,14 @@ LISTS: Final = (
 TEAM: Final = "44444444-4444-4444-8444-444444444444"
 CLUSTER_HOST: Final = "kv.invalid"
 HISTORY_ENTRIES: Final = 300
+HISTORY_KEEP_S: Final = 3650 * 86_400
+"""The highest limit, because values expire by the time of day, also on a frozen volume."""
 FLAGS: Final = (
     *LONG_LIMITS,
     *ACL_FLAGS,
     f"--cluster-hosts={CLUSTER_HOST}",
     f"--history-entries-max={HISTORY_ENTRIES}",
+    f"--history-keep-s={HISTORY_KEEP_S}",
     "--acl-protect-sessions",
 )
 _TEMPLATE: Final = "/v1/acl/templated-policy/name/team"
@@ -61,6 +64,7 @@ _RECORDS: Final = (
     "/v1/catalog/node/db-3",
     "/v1/health/node/db-4",
     *(f"/v1/health/checks/{service}" for service in ("shop", "shared", "taken")),
+    "/v1/catalog/service/shared",
     "/quotas",
     "/limits",
     "/v1/session/creators",
@@ -80,6 +84,9 @@ _HISTORIES: Final = (
     "restored",
     "app/by-tenant",
     "teams/shop/rare",
+    "expired/old",
+    "purged/former",
+    "purged/moved",
 )
 
 
@@ -98,6 +105,7 @@ class Author:
         """Write all records. The order matters, because the history and the log retain only recent ones."""
         await self._acls()
         await self._restore()
+        await self._expired_value()
         await self._prepared_queries()
         await self._check_types()
         await self._large_delete()
@@ -116,6 +124,7 @@ class Author:
         await self._template_and_cluster_records()
         await self._shared_ids()
         await self._takeover()
+        await self._remote_check()
         await self._client_limits()
         await self._idempotent_writes()
         await self._tenant_writes()
@@ -173,6 +182,31 @@ class Author:
         await self._send("PUT", "/v1/kv/restored", "after the backup")
         async with session.put(f"{url}?acls=replace&bump-index=100000", data=archive) as response:
             assert response.status == 200, await response.text()
+
+    async def _expired_value(self) -> None:
+        """Let a replaced value expire under a short limit, and return to the long one."""
+        await self._restart("--history-keep-s=1")
+        for value in ("replaced", "current"):
+            await self._send("PUT", "/v1/kv/expired/old", value)
+
+        async def has_expired() -> bool:
+            changes = await self._send("GET", "/v1/kv/expired/old?history")
+            return changes[-1]["Entry"]["Value"] is None
+
+        await self._cluster.until(has_expired, "the replaced value has expired")
+        await self._restart()
+
+    async def _restart(self, *flags: str) -> None:
+        """Restart the running nodes with additional flags. The same node leads afterwards."""
+        nodes = [node for node in self._cluster.nodes if node.is_running]
+        for node in nodes:
+            node.kill()
+        for node in nodes:
+            usual, node.flags = node.flags, [*node.flags, *flags]
+            node.start()
+            node.flags = usual
+        await self._cluster.make_leader(self._node)
+        await self._cluster.ready()
 
     async def _prepared_queries(self) -> None:
         send = self._send
@@ -255,6 +289,8 @@ class Author:
             await send("PUT", f"/v1/kv/{key}", "soon gone")
         await send("DELETE", "/v1/kv/gone/?recurse")
         await send("PUT", "/v1/kv/ttl/years?ttl=" + TEN_YEARS, "still here")
+        # A copy gets its deadline from a later entry of the leader.
+        await send("PUT", "/v1/kv/ttl/copy?copy=ttl/years")
         await send("PUT", "/v1/kv/ttl/moment?ttl=1s", "over soon")
         await send("PUT", "/v1/kv/count?add=40")
         await send("PUT", "/v1/kv/count?add=2")
@@ -270,11 +306,15 @@ class Author:
         await send("PUT", "/v1/txn", verbs)
 
     async def _purges(self) -> None:
-        for key in ("purged/one", "purged/tree/a"):
+        for key in ("purged/one", "purged/tree/a", "purged/former"):
             for value in ("leaked", "rotated"):
                 await self._send("PUT", f"/v1/kv/{key}", value)
         await self._send("DELETE", "/history/purged/one")
         await self._send("DELETE", "/history/purged/tree/?recurse")
+        await self._send("PUT", "/v1/kv/purged/moved?move=purged/former")
+        await self._send("PUT", "/v1/kv/purged/moved", "rotated again")
+        report = await self._send("DELETE", "/history/purged/moved")
+        assert report["Moved"] == ["purged/former"], report
 
     async def _sessions(self) -> list[str]:
         send = self._send
@@ -348,6 +388,7 @@ class Author:
             for fields in (
                 {"ID": "displaced"},
                 {"ID": "vacant"},
+                {"ID": "earlier", "Check": check},
                 {"ID": address, "Check": check | {"CheckID": "shared"}},
             ):
                 service = {"Name": "shared", "Address": address, **fields}
@@ -368,6 +409,16 @@ class Author:
         ) as response:
             assert response.status == 200, await response.text()
         await self._put_from("127.0.0.3", register, service | {"Address": "127.0.0.3"})
+
+    async def _remote_check(self) -> None:
+        """Register a check as a caller behind a proxy does. No node runs it."""
+        check = {"Name": "remote", "Definition": {"TCP": "192.0.2.10:1", "Interval": TEN_YEARS}}
+        async with self._cluster.session.put(
+            f"{self._node.url}/v1/catalog/register",
+            json={"Node": "db-4", "Address": "192.0.2.10", "Check": check},
+            headers={"X-Forwarded-For": "192.0.2.10"},
+        ) as response:
+            assert response.status == 200, await response.text()
 
     async def _client_limits(self) -> None:
         token = await self._send("PUT", "/v1/acl/token", {"Description": "limited"})
@@ -442,6 +493,7 @@ class Author:
             "/v1/kv/tree/?keys",
             "/v1/health/node/_cluster",
             _TEMPLATE,
+            "/v1/changes?limit=0",
         ]
         for target in targets:
             await self._record(target)

@@ -13,7 +13,9 @@ from pathlib import Path
 
 import msgpack
 
+from kvnode.server.core.store.admin_log import MAINTENANCE_KIND, AdminChange, Author
 from kvnode.server.core.store.commands.acl import AclPut, AclWrite, Permitted
+from kvnode.server.core.store.commands.admin_changes import RecordChange
 from kvnode.server.core.store.commands.base import Command
 from kvnode.server.core.store.commands.catalog import Deregister, Register
 from kvnode.server.core.store.commands.client_limit import SetClientLimit
@@ -30,8 +32,9 @@ from kvnode.server.core.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.server.core.store.commands.kv_batch import KeyWrite, KvBatch
 from kvnode.server.core.store.commands.kv_copy import KvCopy
 from kvnode.server.core.store.commands.kv_counter import KvAdd
+from kvnode.server.core.store.commands.kv_expiry import KvCountdowns
 from kvnode.server.core.store.commands.probe_report import ReportProbe
-from kvnode.server.core.store.commands.purge import PurgeHistory
+from kvnode.server.core.store.commands.purge import ExpireValues, PurgeHistory
 from kvnode.server.core.store.commands.quota import SetQuota
 from kvnode.server.core.store.commands.retention import RetentionPlan
 from kvnode.server.core.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
@@ -267,6 +270,36 @@ def level_seven(seed: int) -> Log:
     return log
 
 
+def level_eight(seed: int) -> Log:
+    """Return a random log at feature level 8, with deadlines, expired values and administrative changes."""
+    rng = random.Random(seed)
+    log: Log = [(1, RaiseLevel(8))]
+    remote = Check("n1", "c", "c", definition=CheckDefinition(tcp="a:1", is_remote=True))
+    timed = [(b"timed", 0)]
+    written = [(0, b"")]
+    for index, command in level_seven(seed)[1:]:
+        key = b"timed/%d" % rng.randrange(4)
+        change = AdminChange("policy", "create", "p", "p", b"", b"{}")
+        start = rng.randrange(len(written))
+        changes = tuple(written[start : start + 3])
+        added = (
+            KvAdd(key, 1, None, 10**10),
+            KvCountdowns(index, tuple((*each, rng.randrange(10**10)) for each in timed[-4:])),
+            ExpireValues(changes, *rng.choice(((0, 0), (index - 1, index)))),
+            PurgeHistory(key, moved=changes),
+            AclWrite(index, (AclPut("policy", "p", b"{}"),), changes=(change,)),
+            RecordChange(change._replace(kind=MAINTENANCE_KIND, author=Author("a", "Ada"))),
+            Register("n1", Node("", "n1", "192.0.2.1"), None, (remote,)),
+        )
+        chosen = rng.choice(added) if index > 3 and rng.random() < 0.2 else command
+        if chosen is added[0]:
+            timed.append((key, index))
+        if isinstance(chosen, KvSet | KvAdd):
+            written.append((index, chosen.key))
+        log.append((index, chosen))
+    return log
+
+
 def large_release(keys: int, history_bytes: int) -> Log:
     """Return a log at feature level 3 in which a session ends and releases many values under a quota."""
     session = f"{1:036}"
@@ -318,6 +351,13 @@ def level_branches(level: int) -> Log:
             commands.append(
                 Register(CLUSTER_NODE, None, service, checks, keep_status=True, sender=sender)
             )
+    if level >= 8:
+        beat = Check(CLUSTER_NODE, "alive", "c", "passing", service_id="earlier", type="ttl")
+        beat = beat._replace(is_local=True, definition=CheckDefinition(ttl_ns=10**9))
+        for sender in ("192.0.2.2", "192.0.2.3"):
+            service = Service(CLUSTER_NODE, "earlier", "earlier", address=sender, source=sender)
+            commands.append(Register(CLUSTER_NODE, None, service, (beat,), sender=sender))
+        commands += [KvAdd(b"timed", 1, None, 10**10), SetQuota(b"a/", 5, None)]
     return list(enumerate(commands, 1))
 
 
@@ -340,6 +380,7 @@ RANDOM_LOGS = (
     level_five,
     level_six,
     level_seven,
+    level_eight,
 )
 """The generator of each level, in order."""
 

@@ -33,11 +33,8 @@ from tests.support.released_volumes import (
 COMPACT = "--log-entries-max=20"
 _INTERRUPTED_RECOVERY = """
 import os, sys
-try:
-    from kvnode.server.agent.failure import disaster_recovery
-except ModuleNotFoundError:  # the layout of 0.9.0
-    from kvnode.agent.failure import disaster_recovery
 from kvnode.cli.main import main
+from kvnode.server.agent.failure import disaster_recovery
 disaster_recovery.Reset = lambda _: os._exit(9)  # the store is recovered, and the log is not
 main(["operator", "recover", "--yes", "--data-dir", sys.argv[1]])
 """
@@ -195,6 +192,31 @@ async def make_agent(version: str) -> None:
     record.save(name)
 
 
+async def make_plan(version: str) -> None:
+    """Save a plan that adds, changes and removes a key, and the volume of the cluster that it is for."""
+    name = f"{version}-plan"
+    if name in names("plan"):
+        return
+    record = Record(version, [], ["kvnode-0"], [])
+    with tempfile.TemporaryDirectory() as folder:
+        (node,) = nodes = nodes_on(Path(folder), record, released.environment(version))
+        async with running(nodes) as cluster:
+            await cluster.ready()
+            for key in ("changed", "equal", "removed", "excluded"):
+                await cluster.write(node, f"shop/{key}", "old")
+            command = [
+                sys.executable, "-m", "kvnode", "kv", "import", f"--http-addr={node.url}",
+                "--prefix=shop/", "--prune", "--exclude=excluded", f"--out={FOLDER / name}.plan",
+                "added=käse", "changed=new", "equal=old",
+            ]  # fmt: skip
+            await asyncio.to_thread(
+                subprocess.run, command, env=released.ambient(version), check=True
+            )
+            assert node.stop() == 0
+        archive(nodes, name)
+    record.save(name)
+
+
 async def _has_new_ports(cluster: Cluster) -> bool:
     servers = json.loads(await cluster.read(cluster.nodes[0], "/v1/catalog/service/consul") or "[]")
     return {each["ServicePort"] for each in servers} == {node.peer_port for node in cluster.nodes}
@@ -235,6 +257,7 @@ async def main(version: str) -> None:
     await make_snapshot(version)
     make_recovering(version)
     await make_agent(version)
+    await make_plan(version)
 
 
 if __name__ == "__main__":

@@ -38,7 +38,7 @@ def test_previous_release_reports_its_version() -> None:
 
 
 _LOAD = """import io, sys
-from kvnode.backup.archive import load
+from kvnode.server.api.backup.archive import load
 found = load(io.BytesIO(sys.stdin.buffer.read()))
 print(found.keys, found.sessions, dict(found.skipped))
 """

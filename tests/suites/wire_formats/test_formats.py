@@ -20,6 +20,7 @@ RELEASED_DIGESTS = {
     5: "0c95faecd35e6d6c",
     6: "a1fe831987b919cc",
     7: "a4e77f1fd0bf671a",
+    8: "0d87a1b6df4350e1",
 }
 """The digest of the lines of each released feature level. These lines never change."""
 
