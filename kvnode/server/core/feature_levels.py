@@ -35,7 +35,7 @@ from kvnode.server.core.features import RELEASES, Feature
 
 LEVEL: Final = max(RELEASES)
 """The highest level that this build supports. It applies the log entries of all lower levels."""
-LEVEL_FLOOR: Final = 7
+LEVEL_FLOOR: Final = 8
 """The lowest level at which this build serves clients and accepts peers: that of the previous release."""
 
 

@@ -19,6 +19,7 @@ RELEASES: Final = {
     6: "0.7.0",
     7: "0.8.0",
     8: "0.10.0",
+    9: "0.11.0",
 }
 """The first release that supports each level."""
 

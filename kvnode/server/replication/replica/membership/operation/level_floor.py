@@ -28,7 +28,7 @@ _LEVEL_BELOW_FLOOR: Final = declare(
     "level_below_floor",
     Severity.PROBLEM,
     meaning="The cluster's feature level is below the lowest one at which this version serves clients.",
-    remedy="If the other nodes run 0.8.0 or 0.9.0, run kvnode operator upgrade finalize on one of them; if a "
+    remedy="If the other nodes run 0.10.0, run kvnode operator upgrade finalize on one of them; if a "
     "member that is down prevents that, start this version on the leader too. If they are older, start the "
     "old version on this node again, and follow Upgrade from an older release in "
     "docs/operations/upgrades.md.",
