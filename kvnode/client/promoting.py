@@ -66,12 +66,7 @@ def _size(key: str, pair: KVPair | None) -> int:
 async def _read_target(requester: Requester, prefix: str) -> tuple[str, int, int]:
     """Return the cluster's ID, and its limits on a plan's keys and bytes."""
     await requester.require_kvnode("a saved plan")
-    try:
-        reply = await requester.request("GET", kv_path(prefix, "/plan/"), safe=True)
-    except BadRequest as error:
-        if error.reason != Reason.UNKNOWN_ROUTE:
-            raise
-        raise BadRequest("a saved plan requires kvnode 0.10.0 or later on the servers") from None
+    reply = await requester.request("GET", kv_path(prefix, "/plan/"), safe=True)
     with expecting("the limits of a plan", reply.body):
         target = parse_object(reply.body)
         return target["Cluster"], target["Keys"], target["Bytes"]

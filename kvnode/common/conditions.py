@@ -9,8 +9,6 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-READ_THE_LOG: Final = "Read its log for details."
-
 
 class Severity(StrEnum):
     """The effect of a condition on ``kvnode status``. No condition fails a probe by itself."""
@@ -47,22 +45,13 @@ class ActiveCondition(NamedTuple):
     code: str
     severity: str
     message: str
-    remedy: str = ""
-    """Empty if the peer runs 0.9.0 or earlier, which sends neither this field nor the next."""
-    stores_writes: bool = False
+    remedy: str
+    stores_writes: bool
 
     @property
     def is_warning(self) -> bool:
         """Whether the cluster is healthy despite the condition."""
         return self.severity == Severity.WARNING
-
-    def completed(self) -> ActiveCondition:
-        """Add the fields that an earlier version has omitted, from this version's declaration."""
-        if self.remedy:
-            return self
-        if self.code in DECLARED:
-            return DECLARED[self.code].with_message(self.message)._replace(severity=self.severity)
-        return self._replace(remedy=READ_THE_LOG, stores_writes=self.is_warning)
 
 
 DECLARED: Final[dict[str, Condition]] = {}

@@ -8,14 +8,13 @@ from itertools import combinations
 from typing import Final, NamedTuple
 
 from kvnode.common.conditions import ActiveCondition, Severity
-from kvnode.common.net.documents.nodes import REPORT_MISSING, NodeStatus
+from kvnode.common.net.documents.nodes import NodeStatus
 from kvnode.common.net.documents.usage import LimitJson, QuotaJson
 from kvnode.common.net.error_texts import ContactFailure, contact_failure
 
 _YIELDED: Final = "cluster_yielded"
 _SECOND_CLUSTER: Final = "second_cluster"
 _VERSION_TOO_OLD: Final = "version_too_old"
-_NAMES_MAX: Final = 7
 _POD_ADDRESS: Final = re.compile(r"\.svc[.:]")
 _LAG_MAX: Final = 1000
 
@@ -70,18 +69,10 @@ class Diagnosis:
 
     def notes(self, now: float) -> list[str]:
         """Return sentences that affect neither the verdict nor the exit code. ``now`` is the Unix time."""
-        notes = []
-        if self.last_backup is not None:
-            age = _age(now - self.last_backup) if self.last_backup else "never"
-            notes.append(f"Last backup: {age}.")
-        if names := [node.name for node in self.nodes if _is_too_old_to_check(node)]:
-            more = f" and {len(names) - _NAMES_MAX} more" if len(names) > _NAMES_MAX else ""
-            notes.append(
-                "Note: Connections between voters, failed reloads and differing settings are not checked "
-                f"on {', '.join(names[:_NAMES_MAX])}{more}. That needs kvnode 0.9.0 there and on the "
-                "queried node."
-            )
-        return notes
+        if self.last_backup is None:
+            return []
+        age = _age(now - self.last_backup) if self.last_backup else "never"
+        return [f"Last backup: {age}."]
 
 
 class _ProbeCause(NamedTuple):
@@ -204,13 +195,6 @@ def _link_problems(voters: list[NodeStatus]) -> Iterator[Problem]:
             "One may be starting. If this persists, check the firewall between them, and their certificates "
             f"and secrets; {source.name} logs the error as peer_unreachable.",
         )
-
-
-def _is_too_old_to_check(node: NodeStatus) -> bool:
-    """Whether a member has responded without the fields of 0.9.0, or the queried node has dropped them."""
-    has_responded = node.reachable and not _codes_of(node) & {REPORT_MISSING, _VERSION_TOO_OLD}
-    is_member = bool(node.membership)
-    return is_member and has_responded and node.disconnected is None
 
 
 def _age(seconds: float) -> str:

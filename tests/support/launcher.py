@@ -42,7 +42,6 @@ _READ: Final = (
     "kvnode.cli.main",
     "kvnode.cli.commands.agent",
     "kvnode.server.agent",
-    "kvnode.agent",
 )
 """The modules that the launcher imports in advance."""
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)

@@ -41,7 +41,7 @@ def denials(
     """
     report: DenialsJson | None = fetch(cluster, "/usage/denials", since=go_duration(since))
     if report is None:
-        fail("this server does not report denials; that requires kvnode 0.10.0 or later", code=2)
+        fail("listing denials requires a kvnode server", code=2)
     clients, blind_spots = report["Clients"], list(_blind_spots(report))
     if output is Output.json:
         emit_json({**report, "Complete": not blind_spots})

@@ -199,7 +199,7 @@ def _kvnode_values(settings: Record) -> Record:
 
 def _kvnode_listeners(settings: Record) -> Record:
     has_http_port = settings["http_port"] >= 0
-    has_tls_port = settings.get("tls_port", -1) >= 0  # 0.8.0 lacks the setting
+    has_tls_port = settings["tls_port"] >= 0
     exposure: dict[str, bool] = {}
     if has_http_port or not has_tls_port:
         exposure["https" if settings["tls_http"] else "http"] = not is_loopback(settings["client"])

@@ -148,15 +148,6 @@ def test_new_problem_excludes_a_voter_by_default(monkeypatch, severity, toleranc
     assert analyze(pods({}, {"conditions": (hot,)})).tolerance == tolerance
 
 
-def test_members_before_0_9_0_add_one_note_and_change_no_verdict() -> None:
-    old = {"disconnected": None}
-    diagnosis = analyze(pods({}, old, old))
-    assert as_text(diagnosis).startswith("Healthy: n0 is the leader, and 1 voter can fail")
-    (note,) = as_json(diagnosis)["notes"]
-    assert "are not checked on n1, n2." in note
-    assert diagnosis.problems == diagnosis.warnings == []
-
-
 def test_warning_leaves_the_cluster_healthy() -> None:
     found = analyze(pods({}, {"warning": "the certificate expires soon"}))
     assert as_text(found).startswith("Healthy")

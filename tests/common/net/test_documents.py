@@ -5,9 +5,8 @@ import json
 import msgpack
 import pytest
 
-from kvnode.common.conditions import READ_THE_LOG, ActiveCondition
+from kvnode.common.conditions import ActiveCondition
 from kvnode.common.net.documents.nodes import CountedFinding, NodeStatus, parse_nodes, parse_report
-from scripts import condition_docs
 
 HOT = ActiveCondition("hot", "problem", "rack 7 is hot", "Cool it.", stores_writes=True)
 PUBLIC = NodeStatus(reads=3, latency=((0.5, 3),), disconnected=("a",), last_backup=0.0)
@@ -39,21 +38,3 @@ def test_malformed_report_is_rejected(report) -> None:
 def test_other_document_is_no_list_of_nodes(documents) -> None:
     with pytest.raises(ValueError, match="not a list of nodes"):
         parse_nodes(documents)
-
-
-def test_conditions_of_a_0_9_0_peer_are_completed() -> None:
-    condition_docs.page()  # imports every declaration
-    sent = [[code, "problem", "message"] for code in ("space_low", "space_short", "unknown")]
-    low, short, unknown = parse_report({"conditions": sent}).conditions
-    assert [each.stores_writes for each in (low, short, unknown)] == [True, False, False]
-    assert (low.remedy[:4], unknown.remedy) == ("Grow", READ_THE_LOG)
-
-
-@pytest.mark.parametrize(
-    ("code", "severity", "stores_writes"),
-    [("lagging", "problem", False), ("report_missing", "warning", False), ("hot", "warning", True)],
-)
-def test_json_of_0_9_0_never_overstates_a_voter(code, severity, stores_writes) -> None:
-    condition = {"code": code, "severity": severity, "message": "m", "remedy": "r"}
-    (node,) = parse_nodes([{"conditions": [condition]}])
-    assert node.conditions[0].stores_writes is stores_writes

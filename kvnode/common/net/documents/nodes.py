@@ -7,7 +7,7 @@ To report another figure, add a field below ``problem``, set it in ``agent.tasks
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
-from kvnode.common.conditions import ActiveCondition, Severity
+from kvnode.common.conditions import ActiveCondition
 from kvnode.common.net.payloads import MALFORMED, parser_of
 from kvnode.common.type_shapes import field_hints
 
@@ -80,11 +80,11 @@ class NodeStatus(NamedTuple):
     build: str = ""
     """The ID of the node's image build. Empty outside an image."""
     disconnected: tuple[str, ...] | None = None
-    """The IDs of the voters to which the node has no open connection. None if unknown, as before 0.9.0."""
+    """The IDs of the voters to which the node has no open connection. None if unknown."""
     last_backup: float | None = None
     """The Unix time of the cluster's last backup, or 0 if there was none. None if unknown."""
     settings: tuple[tuple[str, str], ...] = ()
-    """The names and values of the settings on which all servers must agree. Empty before 0.9.0."""
+    """The names and values of the settings on which all servers must agree."""
 
     def with_conditions(self, conditions: Iterable[ActiveCondition]) -> NodeStatus:
         """Replace the conditions, and the messages that are derived from them."""
@@ -127,10 +127,7 @@ def parse_report(report: object) -> NodeStatus | None:
     if not isinstance(report, Mapping):
         return None
     fields = {name: parse(report[name]) for name, parse in _PARSERS.items() if name in report}
-    if MALFORMED in fields.values():
-        return None
-    status = NodeStatus(**fields)
-    return status._replace(conditions=tuple(each.completed() for each in status.conditions))
+    return None if MALFORMED in fields.values() else NodeStatus(**fields)
 
 
 def parse_nodes(documents: Any) -> list[NodeStatus]:
@@ -153,8 +150,4 @@ def parse_nodes(documents: Any) -> list[NodeStatus]:
 
 
 def _condition(document: Mapping[str, Any]) -> ActiveCondition:
-    code, severity = document["code"], document["severity"]
-    # 0.9.0 omits this field. The guess may understate the number of voters that can fail.
-    is_harmless = severity == Severity.WARNING and code != REPORT_MISSING
-    stores_writes = document.get("stores_writes", is_harmless)
-    return ActiveCondition(code, severity, document["message"], document["remedy"], stores_writes)
+    return ActiveCondition(*(document[name] for name in ActiveCondition._fields))

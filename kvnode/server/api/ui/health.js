@@ -45,7 +45,7 @@ export async function loadHealth() {
   const [cluster, services, nodes, quotas] = await Promise.all([
     may.readCluster ? read(readCluster()) : null, read(getJson("api/services?stale").then(failingFirst)),
     read(getJson("api/nodes?stale").then((all) => all.filter(isMachine))),
-    may.readCluster ? getJson("api/full-quotas?stale").catch(() => []) : [], // a node of 0.9.0 lacks the route
+    may.readCluster ? read(getJson("api/full-quotas?stale")) : null,
   ]);
   const leader = cluster ? cluster.leader : await read(getJson("../v1/status/leader")); // needs no permission
   if (leader) leaderSeen();
@@ -55,7 +55,7 @@ export async function loadHealth() {
     ...[...failures.values()]
       .filter((error) => leader || leader === null || !lacksLeader(error))
       .map(({ message }) => ({ level: "critical", summary: "health unknown", text: `Health is unknown. ${message}`, href: "#cluster" })),
-    ...quotas.map((text) => ({ level: "warning", summary: `${counted(quotas.length, "quota")} at the limit`, text: `Quota: ${text}.`, href: "#usage" })),
+    ...(quotas ?? []).map((text) => ({ level: "warning", summary: `${counted(quotas.length, "quota")} at the limit`, text: `Quota: ${text}.`, href: "#usage" })),
     ...catalogProblems(services ?? [], nodes ?? []),
   ].sort((a, b) => (b.level === "critical") - (a.level === "critical"));
   const isComplete = may.readCluster && !catalogNote();

@@ -31,7 +31,7 @@ export async function readCluster() {
     up,
     leader,
     quorum,
-    tolerance: tolerance ?? members.filter((member) => member.isVoter && member.up).length - quorum, // 0.8.0 omits it
+    tolerance,
     differs: new Set(reachable.map(({ digest }) => digest).filter(Boolean)).size > 1,
   };
 }

@@ -57,7 +57,7 @@ const DELAY_COLUMNS = [
 export async function locksView() {
   const [sessions, locks, creators, delays] = await Promise.all([
     getJson("../v1/session/list"), getJson("../v1/session/locks?waiters&held"), readCreators(),
-    getJson("api/lock-delays").catch(() => []), // a node of 0.9.0 lacks the route
+    getJson("api/lock-delays"),
   ]);
   const [toDestroy, toRelease] = [({ Node }) => `session:write:one:${Node}`, (key) => `key:write:one:${key}`];
   const wanted = [...new Set(["key:read:all:", ...sessions.map(toDestroy), ...locks.map(({ Key }) => toRelease(Key))])];

@@ -84,7 +84,7 @@ function setToken(value) {
 }
 
 async function readToken() {
-  const latest = await loadPermissions() ?? rights; // behind a load balancer, a node of 0.9.0 omits them
+  const latest = await loadPermissions();
   const haveChanged = rights !== undefined && latest !== rights;
   rights = latest;
   if (haveChanged) {

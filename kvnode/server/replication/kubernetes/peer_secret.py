@@ -61,11 +61,10 @@ def _lagging(members: Sequence[Any], needed: SecretUse) -> str:
     """Describe a member that has not reached a step, or return an empty string."""
     steps = list(SecretUse)
     for member in members:
-        name, use = member["Name"], member["Settings"].get("peer_secret_use")
+        name = member["Name"]
         if member["Error"]:
             return f"{name} did not report its settings: {member['Error']}"
-        if use is None:
-            return f"{name} runs an older version"
+        use = member["Settings"]["peer_secret_use"]
         if use == SecretUse.NONE:
             return f"{name} has no peer secret; give it a file with the secret, then {ALLOW_NONE}"
         if use not in steps[steps.index(needed) :]:

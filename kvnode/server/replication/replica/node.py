@@ -7,7 +7,7 @@ driver cycle with ``wake`` and stops the node with ``fail``. Only ``driver`` kno
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
-from kvnode.common.conditions import READ_THE_LOG, Conditions, Severity, declare
+from kvnode.common.conditions import Conditions, Severity, declare
 from kvnode.common.net.documents.nodes import NodeStatus
 from kvnode.common.scheduling import budget_table
 from kvnode.common.scheduling.budget import TimeBudget
@@ -49,7 +49,7 @@ _OUT_OF_SERVICE: Final = declare(
     "out_of_service",
     Severity.PROBLEM,
     meaning="The node is stopping, is suspended, was removed or has failed.",
-    remedy=READ_THE_LOG,
+    remedy="Read its log for details.",
     is_public=True,
     urgency=90,
 )

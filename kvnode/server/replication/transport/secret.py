@@ -19,8 +19,7 @@ listener responds with the one that the dialer used. The line ``allow-none`` sta
 lets a cluster enable or disable the secret one node at a time (``docs/operations/tls.md``). As the only
 line, it leaves the port open on purpose.
 
-A byte-order mark and quotes are not part of a secret, so a node proves with the bare one. Nodes up to 0.9.0
-accept that, but prove with the line as it is written. A listener therefore accepts those ``spellings`` too.
+A byte-order mark and quotes are not part of a secret.
 
 Without TLS the secret protects only the handshake. An attacker who can modify packets can still alter
 later frames.
@@ -29,7 +28,6 @@ later frames.
 import hmac
 import secrets as system
 from enum import StrEnum
-from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from kvnode.common.text.decoding import BYTE_ORDER_MARK, trim
@@ -111,16 +109,9 @@ def parse_secrets(text: str, where: str) -> PeerSecrets:
             )
     return PeerSecrets(
         proving=None if lines[0] == ALLOW_NONE else trim(lines[0]).encode(),
-        accepted=tuple(line.encode() for line in lines if line != ALLOW_NONE),
+        accepted=tuple(trim(line).encode() for line in lines if line != ALLOW_NONE),
         none_accepted=ALLOW_NONE in lines,
     )
-
-
-def spellings(secret: bytes) -> tuple[bytes, ...]:
-    """Return a secret as written, bare and quoted, each with and without a byte-order mark."""
-    bare = trim(secret.decode()).encode()
-    forms = dict.fromkeys((secret, bare, b'"%b"' % bare, b"'%b'" % bare))
-    return (*forms, *(BYTE_ORDER_MARK.encode() + form for form in forms))
 
 
 def challenge_frame(nonce: bytes) -> tuple[Any, ...]:
@@ -218,9 +209,7 @@ class Proof:
         mac, body = parse_proof(frame)
         if self._theirs is None:
             raise RemoteProtocolError("a proof before its challenge")
-        allowed: tuple[bytes, ...] = (self._secret or b"",)
-        if not self._dialed:
-            allowed = tuple(chain.from_iterable(map(spellings, self._secrets.accepted)))
+        allowed = (self._secret or b"",) if self._dialed else self._secrets.accepted
         found = None
         # Always check every secret, so that timing does not reveal which one matched.
         for secret in allowed:

@@ -28,7 +28,7 @@ class Release:
         self.secrets = Secrets(ApiServer(config))
         self.agent: dict[str, Any] = {"peer_secret_use": "presented"}
         self.agent_error = ""
-        self.upgrade = {"level": 7, "next_level": 7}
+        self.upgrade = {"level": 8, "next_level": 8}
         self.files = [OPTIONAL]
         """What the pod has read so far."""
 
@@ -74,9 +74,8 @@ async def test_line_goes_after_every_member_presents_the_secret(release: Release
     ("part", "value", "reason"),
     [
         ("agent", {"peer_secret_use": "none"}, "agent has no peer secret"),
-        ("agent", {}, "agent runs an older version"),
         ("agent_error", "no response", "agent did not report"),
-        ("upgrade", {"level": 7, "next_level": 8}, "not finalized"),
+        ("upgrade", {"level": 8, "next_level": 9}, "not finalized"),
     ],
 )
 async def test_secret_is_unchanged_while_a_member_or_a_rollback_needs_the_line(

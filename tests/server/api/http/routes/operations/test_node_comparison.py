@@ -14,7 +14,7 @@ from tests.support.processes import LONG_TIMEOUTS, cluster_nodes, running
 
 __all__ = ["files"]
 
-COUNTED = ActiveCondition("acl_weaker", "warning", "members with weaker ACL settings: 1")
+COUNTED = ActiveCondition("acl_weaker", "warning", "members with weaker ACL settings: 1", "", True)
 STRICT = {"acl_mode": "deny", "conditions": (COUNTED,), "warning": COUNTED.message}
 
 
