@@ -58,7 +58,6 @@ from kvnode.server.agent.tasks.change_times import ChangeTimes
 from kvnode.server.agent.tasks.cluster_address import (
     Handover,
     report_endless_locks,
-    report_missing_addresses,
     resolve_hosts,
 )
 from kvnode.server.agent.tasks.configured_services import ConfiguredServices
@@ -522,9 +521,6 @@ class Agent:
             await self._keep_running(handover.run(), "handover")
             locks = report_endless_locks(replica, ownership.findings)
             await self._keep_running(locks, "endless locks")
-            if not config.direct_clients:
-                missing = report_missing_addresses(replica, config.node_name, ownership.findings)
-                await self._keep_running(missing, "missing addresses")
             await self._keep_running(
                 resolve_hosts(ownership.hosts, resolver(config)), "cluster hosts"
             )

@@ -86,16 +86,10 @@ class Feature(Enum):
 
     REMOTE_CHECKS = 8
     """A check records that a caller on another host has registered it."""
-    DENIALS = 8
-    """A member reports the clients that lack a permission."""
     KEY_DEADLINES = 8
     """A key's TTL has a countdown, so that it outlasts the leader."""
     EARLIER_INSTANCES = 8
     """An instance that may still run stays under another ID when one at another address takes its ID."""
-    REQUIRED_ADDRESS = 8
-    """The cluster's address rejects a service that has a port, but no address."""
-    TOKEN_SECRETS = 8
-    """A token's row holds its secret as well as the hash."""
     VALUE_EXPIRY = 8
     """The history erases a value ``history_keep_s`` after it was replaced or deleted."""
     MOVED_PURGE = 8

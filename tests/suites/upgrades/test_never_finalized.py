@@ -27,10 +27,10 @@ async def conditions_of(node: Node) -> dict[str, str]:
     return {each["code"]: each["message"] for each in own}
 
 
-@pytest.mark.parametrize(("name", "level"), [("0.1.0-three", 0), ("0.7.0-three", 6)])
 async def test_upgraded_follower_stays_unready_until_the_cluster_is_finalized(
-    name: str, level: int, tmp_path: Path
+    tmp_path: Path,
 ) -> None:
+    name, level = "0.9.0-three", 7
     record = Record.load(name)
     record.flags += ["--finalize-after-s=0", "--leader-wait-s=2"]
     unpack(name, tmp_path)

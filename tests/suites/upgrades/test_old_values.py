@@ -1,51 +1,38 @@
-"""The values that the previous release left in the history expire, and a purge follows its moves."""
+"""The values that a release before feature level 8 left in the history count from the upgrade."""
 
 import time
+from datetime import datetime
 from pathlib import Path
 
 import pytest
 
-from tests.support import released
-from tests.support.processes import cluster_nodes, running
+from tests.support.processes import running
+from tests.support.released_volumes import Record, nodes_on, unpack
 
 pytestmark = pytest.mark.integration
 
-KEEP_S = 3
+KEEP_S = 5
 
 
-async def test_values_count_from_finalization_and_purge_follows_an_old_move(tmp_path: Path) -> None:
-    flags = ["--history-keep-s", str(KEEP_S), "--finalize-after-s", "0"]
-    (node,) = cluster_nodes(tmp_path, 1, flags=flags, environment=released.environment())
+@pytest.mark.parametrize("name", ["0.1.0-stopped", "0.9.0-power-cut"])
+async def test_values_count_from_the_upgrade_and_purge_follows_an_old_move(
+    name: str, tmp_path: Path
+) -> None:
+    """The changes of 0.1.0 have no time, and those of 0.9.0 are much older than the limit."""
+    record = Record.load(name)
+    record.flags.append(f"--history-keep-s={KEEP_S}")
+    unpack(name, tmp_path)
+    (node,) = nodes_on(tmp_path, record, {})
+
+    async def has_expired() -> bool:
+        revisions = await node.request_json("GET", "/v1/kv/gone/b/c?history")
+        return [each["Entry"]["Value"] for each in revisions if each["Entry"]] == [None]
+
     async with running([node]) as cluster:
-
-        async def values(key: str) -> list[str | None]:
-            revisions = await node.request_json("GET", f"/v1/kv/{key}?history")
-            return [each["Entry"]["Value"] for each in revisions if each["Entry"]]
-
         await cluster.ready()
-        for key in ("deleted", "old/pw"):
-            await cluster.write(node, key, key)
-        await node.request_json("DELETE", "/v1/kv/deleted")
-        await node.request_json("PUT", "/v1/kv/new/?recurse&move=old/")
-        await cluster.write(node, "new/pw", "rotated")
-        due = time.monotonic() + KEEP_S + 2
-        node.stop()
-        node.environment = {}
-        node.start()
-        await cluster.ready()
-        report = await node.request_json("DELETE", "/history/new/pw")
-        assert report == {"Purged": 1, "StillInHistory": ["old/pw"]}
-        await cluster.until(lambda: time.monotonic() > due, "the values are older than the limit")
-        assert await values("deleted") == ["ZGVsZXRlZA=="]
-
-        finalized = time.monotonic()
-        await node.request_json("POST", "/upgrade/finalize")
-        report = await node.request_json("DELETE", "/history/new/pw")
-        assert report == {"Purged": 1, "Moved": ["old/pw"]}
-        assert await values("old/pw") == [None]
-
-        async def has_expired() -> bool:
-            return await values("deleted") == [None]
-
+        await cluster.write(node, "moved/02", "rotated")
+        report = await node.request_json("DELETE", "/history/moved/02")
+        assert report == {"Purged": 2, "Moved": ["copied/02"], "StillCurrent": ["many/02"]}
         await cluster.until(has_expired, "the deleted value has expired")
-        assert time.monotonic() - finalized >= KEEP_S
+        started = datetime.fromisoformat(node.events()[0]["timestamp"])
+        assert time.time() - started.timestamp() >= KEEP_S

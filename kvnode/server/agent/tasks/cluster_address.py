@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
-from itertools import islice
 from typing import Final
 
 import structlog
@@ -13,15 +12,12 @@ from kvnode.common.net.cluster_hosts import ClusterHosts
 from kvnode.errors import KvnodeError
 from kvnode.server.core.catalog import advice
 from kvnode.server.core.catalog.findings import PER_KIND_MAX, Findings
-from kvnode.server.core.catalog.ownership import Ownership, lacks_address, reason_to_stay
-from kvnode.server.core.features import Feature
+from kvnode.server.core.catalog.ownership import Ownership, reason_to_stay
 from kvnode.server.core.store.commands.cluster_node import read_front_nodes
 from kvnode.server.core.store.commands.handover import HANDOVER_ITEMS_MAX, HandOver
 from kvnode.server.core.store.encoding.catalog import (
     CLUSTER_NODE,
     MEMBER_SERVICE,
-    SERVICE_INDEX,
-    Service,
     checks_of,
     fold,
     is_membership_check,
@@ -38,7 +34,6 @@ POLL_S: Final = 0.25
 RESOLVE_INTERVAL_S: Final = 60.0
 RESOLVE_TIMEOUT_S: Final = 10.0
 LOCK_SCAN_INTERVAL_S: Final = 20.0
-ADDRESS_SCAN_INTERVAL_S: Final = 5.0
 _ROWS_PER_ITERATION: Final = 100
 
 
@@ -97,40 +92,6 @@ def _held_keys(view: View, sessions: list[str], limit: int) -> Iterator[bytes | 
             limit -= 1
             if not limit:
                 return
-
-
-async def report_missing_addresses(replica: ReplicaFacade, node: str, findings: Findings) -> None:
-    """Until the upgrade is finalized, report this node's services that could not register afterwards.
-
-    Their clients may have registered them long ago, and would notice nothing before their next start.
-    """
-    scanned_at = 0
-    services: dict[str, Service] = {}
-    while True:
-        with suppress(KvnodeError):  # the node may have no data
-            if replica.store.level() >= Feature.REQUIRED_ADDRESS.level:
-                return
-            with closing(replica.store.view()) as view:
-                if (index := view.catalog().index(SERVICE_INDEX)) != scanned_at:
-                    found = await _collect(_without_address(view, node))
-                    services, scanned_at = {each.name: each for each in found}, index
-            for service in islice(services.values(), PER_KIND_MAX):
-                findings.note(advice.without_address(service), 1.5 * ADDRESS_SCAN_INTERVAL_S)
-            if len(services) > PER_KIND_MAX:
-                findings.note(advice.more_without_address(), 1.5 * ADDRESS_SCAN_INTERVAL_S)
-        await asyncio.sleep(ADDRESS_SCAN_INTERVAL_S)
-
-
-def _without_address(view: View, node: str) -> Iterator[Service | None]:
-    catalog = view.catalog()
-    for service in catalog.each_service(node):
-        yield None
-        if (
-            service is not None
-            and service.via_cluster
-            and lacks_address(service, catalog.checks_of(node, service.service_id))
-        ):
-            yield service
 
 
 class Handover:

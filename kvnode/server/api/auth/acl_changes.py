@@ -21,7 +21,6 @@ from kvnode.server.core.acl.models import (
     public_id_of,
     to_document,
 )
-from kvnode.server.core.features import Feature
 from kvnode.server.core.store.admin_log import (
     BYTES_MAX,
     AdminChange,
@@ -30,7 +29,6 @@ from kvnode.server.core.store.admin_log import (
     difference,
 )
 from kvnode.server.core.store.commands.acl import AclRow, AclWrite, read_acl_row
-from kvnode.server.core.store.commands.cluster import read_level
 from kvnode.server.core.store.engine import RowSource
 
 _OBJECTS_MAX: Final = 200
@@ -49,8 +47,6 @@ def with_changes(command: AclWrite, source: RowSource, author: Author | None) ->
 
     The command is rejected if a row changes before it is applied, so the descriptions stay true.
     """
-    if read_level(source.get) < Feature.ADMIN_LOG.level:
-        return command
     changes, size = [], 0
     for change in islice(_changes(command, source, author), _OBJECTS_MAX):
         changes.append(change)

@@ -35,7 +35,6 @@ from kvnode.server.core.acl.lookup import find, has_rules
 from kvnode.server.core.acl.models import BOOTSTRAP, KINDS, Token, as_stored, from_row, put
 from kvnode.server.core.catalog.prepared_queries import rows_to_write
 from kvnode.server.core.feature_levels import LEVEL, level_of
-from kvnode.server.core.features import Feature
 from kvnode.server.core.store.admin_log import AdminChange, Author, as_document
 from kvnode.server.core.store.commands.acl import (
     RULES_CHANGED,
@@ -115,8 +114,6 @@ async def restore(
 
 def _deadlines(replica: ReplicaFacade, meta: ArchiveMeta, loaded: LoadedArchive) -> Iterable[Row]:
     """Return the rows of the keys' deadlines. Without them, each TTL starts again."""
-    if replica.store.level() < Feature.KEY_DEADLINES.level:
-        return ()
     clock, age_s = replica.wall_clock, 0.0
     members = [member.node_id for member in replica.status().members]
     if meta.saved_at and len(members) == 1 and members == [server[0] for server in meta.servers]:
@@ -180,15 +177,14 @@ def _plan(
 
 
 def _with_secrets(records: Table[AclRecord], view: View) -> Table[AclRecord]:
-    """Give the archive's tokens the secrets that the cluster knows, and drop those that it cannot store."""
-    level = read_level(view.get)
+    """Give the archive's tokens the secrets that the cluster knows, except those of people."""
     changed: Table[AclRecord] = Table(records.scratch)
     for record in records.below(record_key(KINDS[Token], "")):
         archived = from_row(Token, AclRow(record.row.row_id, record.row.document, 0, 0))
         token, current = archived, find(view, Token, archived.row_id)
         if current is not None and current.secret == token.secret and current.secret_id:
             token = token._replace(secret_id=current.secret_id)
-        if (token := as_stored(token, level)) != archived:
+        if (token := as_stored(token)) != archived:
             changed[token.row_id.encode()] = record._replace(row=put(token))
     for record in changed:
         records[record_key(record.row.kind, record.row.row_id)] = record
@@ -234,8 +230,6 @@ def _record(
     replica: ReplicaFacade, meta: ArchiveMeta, loaded: LoadedArchive, author: Author, mode: AclMode
 ) -> dict[str, Any]:
     """Return the fields of ``RestoreFinish`` that add it to the record of administrative changes."""
-    if replica.store.level() < Feature.ADMIN_LOG.level:
-        return {}
     saved = meta.saved_at and datetime.fromtimestamp(meta.saved_at, UTC).isoformat(
         timespec="seconds"
     )

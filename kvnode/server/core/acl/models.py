@@ -6,7 +6,6 @@ from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
 from kvnode.errors import CorruptLog
-from kvnode.server.core.features import Feature
 from kvnode.server.core.store.commands.acl import AclPut, AclRow
 
 ANONYMOUS: Final = "anonymous"
@@ -224,15 +223,14 @@ def put(value: Document) -> AclPut:
     return AclPut(KINDS[type(value)], value.row_id, to_document(value))
 
 
-def as_stored(token: Token, level: int) -> Token:
-    """Return a token as a cluster at a feature level stores it.
+def as_stored(token: Token) -> Token:
+    """Return a token as the cluster stores it.
 
     A person's secret is never stored. An administrator who read it could write under that person's name.
     """
-    is_kept = level >= Feature.TOKEN_SECRETS.level and token.person is None
-    return token if is_kept else token._replace(secret_id="")
+    return token if token.person is None else token._replace(secret_id="")
 
 
-def token_rows(token: Token, level: int) -> list[AclPut]:
-    """Return the writes that store a token and the index row for its secret, at a feature level."""
-    return [put(as_stored(token, level)), AclPut(SECRET, token.secret, token.row_id.encode())]
+def token_rows(token: Token) -> list[AclPut]:
+    """Return the writes that store a token and the index row for its secret."""
+    return [put(as_stored(token)), AclPut(SECRET, token.secret, token.row_id.encode())]

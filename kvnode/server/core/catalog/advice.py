@@ -84,15 +84,7 @@ def held_by_one_server(record: Service | Check, reason: str) -> Finding:
 def without_address(service: Service) -> Finding:
     """Describe a service that is listed at the address of the server that happened to receive it."""
     text = f"the service {SUBJECT} is listed at the address of a server, because {NO_ADDRESS}"
-    if service.port:
-        text += ". Once the upgrade is finalized, such a registration is rejected"
     return _about(service, "no address", text)._replace(subject=quoted(service.name))
-
-
-def more_without_address() -> Finding:
-    """State that the list of ``without_address`` findings is incomplete."""
-    text = "further services have a port but no address; look for an empty Address in /v1/agent/services"
-    return Finding("more without address", text)
 
 
 def rejected_without_address(service: Service) -> Finding:

@@ -12,7 +12,6 @@ from typing import Final
 from kvnode.common.net.api_error import ApiError
 from kvnode.common.net.own_host import is_host_local, is_localhost, is_own_source, parse_ip
 from kvnode.server.core.catalog.check_kinds import PROBED_TYPES, probed_hosts
-from kvnode.server.core.features import Feature
 from kvnode.server.core.store.commands.catalog import Register
 from kvnode.server.core.store.encoding.catalog import Check
 
@@ -38,13 +37,11 @@ class RemoteChecks:
         command: Register,
         address: str,
         headers: Mapping[str, str],
-        level: int,
         probers: Iterable[str] = (),
     ) -> Register:
         """Return a caller's registration, with its probes marked if it is on another host.
 
         ``probers`` are the hosts of the other nodes that may run them.
-        Below the mark's feature level, only evident targets are stopped.
 
         Raises:
             ApiError: The caller is on another host, and a target is a loopback or link-local address.
@@ -55,8 +52,6 @@ class RemoteChecks:
         for check in probes:
             if any(map(is_host_local, probed_hosts(check.definition))):
                 raise ApiError(400, f"Invalid check: {REASON}; {_REMEDY}")
-        if level < Feature.REMOTE_CHECKS.level:
-            return command
         return command._replace(checks=tuple(map(_marked, command.checks)))
 
     def _is_local(self, address: str, headers: Mapping[str, str], probers: Iterable[str]) -> bool:

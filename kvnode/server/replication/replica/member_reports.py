@@ -2,7 +2,6 @@
 
 from typing import Final, NamedTuple
 
-from kvnode.server.core.features import Feature
 from kvnode.server.replication.replica.methods import Audience, PeerMethod
 
 
@@ -88,9 +87,7 @@ class NodeDenials(NamedTuple):
     """The number of clients that lacked a permission only before the query's period."""
 
 
-DENIALS: Final = PeerMethod(
-    "denials", Audience.MEMBERS, DenialsQuery, NodeDenials, feature=Feature.DENIALS
-)
+DENIALS: Final = PeerMethod("denials", Audience.MEMBERS, DenialsQuery, NodeDenials)
 SETTINGS: Final = PeerMethod("settings", Audience.MEMBERS, None, str)
 """The response is a JSON object."""
 USAGE: Final = PeerMethod("usage", Audience.MEMBERS, UsageQuery, NodeUsage)

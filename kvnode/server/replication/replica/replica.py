@@ -12,7 +12,6 @@ from typing import Any
 from kvnode.errors import MustStop
 from kvnode.server.core.catalog.check_changes import CheckChanges
 from kvnode.server.core.catalog.removals import RecentRemovals
-from kvnode.server.core.features import Feature
 from kvnode.server.core.raft import RawNode
 from kvnode.server.core.store.admin_log import AdminChange
 from kvnode.server.core.store.changes import (
@@ -317,8 +316,7 @@ class Replica:
     # -- events that involve several subsystems -----------------------------------------------------
 
     def _record_change(self, change: AdminChange) -> None:
-        if self.node.store.level() >= Feature.ADMIN_LOG.level:
-            self.dispatch.dispatcher.propose_now(RecordChange(change), lambda _result, _error: None)
+        self.dispatch.dispatcher.propose_now(RecordChange(change), lambda _result, _error: None)
 
     def _session_changed(self, index: int, session_id: str, session: Session | None) -> None:
         self.watchers.session_changed(index, session_id, session)

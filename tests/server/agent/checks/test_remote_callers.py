@@ -8,7 +8,6 @@ import sys
 import pytest
 
 from kvnode.common.net.own_host import is_host_local
-from kvnode.server.core.feature_levels import LEVEL_FLOOR
 from tests.server.agent.checks.targets import check
 from tests.support.chaos.guarantees import healthy
 from tests.support.chaos.machines import lacks_machines
@@ -60,12 +59,10 @@ async def test_evident_target_is_accepted_only_from_the_own_host(start, route, t
 @pytest.mark.parametrize("route", ["service", "check"])
 @pytest.mark.parametrize(
     ("options", "is_marked"),
-    [({}, True), ({"local_checks_from": ("127.0.0.0/8",)}, False), ({"level": LEVEL_FLOOR}, False)],
+    [({}, True), ({"local_checks_from": ("127.0.0.0/8",)}, False)],
 )
 async def test_other_target_is_marked(start, route, options, is_marked):
-    options = dict(options)
-    replica = ObservedReplica(3, level=options.pop("level")) if "level" in options else None
-    node = await start(replica=replica, **options)
+    node = await start(**options)
     assert (await register(node, route, {"HTTP": "http://web.example/"})).status == 200
     assert marks(node) == [is_marked]
 

@@ -9,16 +9,13 @@ from kvnode.common.scheduling.steps import finish
 from kvnode.server.api.auth.acl_changes import with_changes
 from kvnode.server.api.http.routes.access.acl_crud import plan_method_removal
 from kvnode.server.core.acl.models import hashed
-from kvnode.server.core.features import Feature
 from kvnode.server.core.store.admin_log import NOBODY
 from kvnode.server.core.store.commands.acl import raw_acl_key
 from kvnode.server.core.store.encoding.records import ADMIN_LOG, key_range
 from kvnode.server.core.wire_limits import ENTRY_BYTES_MAX
 from kvnode.server.replication.replica.codec import encode
-from tests.support.acl.client import AclClient
 from tests.support.acl.logins import CONFIG, login, prepare, signed
 from tests.support.http.endpoint import MANAGEMENT
-from tests.support.replicas import ObservedReplica
 
 READ, WRITE = 'key "a" { policy = "read" }', 'key "a" { policy = "write" }'
 
@@ -190,12 +187,3 @@ async def test_restore_keeps_the_record_and_adds_itself(acl_client):
     assert (restore["Kind"], restore["Old"]["Keys"], restore["New"]["Keys"]) == ("restore", 1, 0)
     assert restore["Author"] == limit["Author"]
     assert (limit["Name"], limit["New"]) == ("10.0.0.7", {"Rate": 5})
-
-
-async def test_list_is_not_empty_but_unavailable_before_finalization(start):
-    replica = ObservedReplica(level=Feature.ADMIN_LOG.level - 1)
-    client = AclClient(await start(replica=replica, acls=True))
-    await client.make("policy", Name="early")
-    await send(client, "PUT", "/quotas/shop/?keys=5")
-    assert b"finalized" in (await client.request("GET", "/v1/changes")).body
-    assert not list(replica.store.engine.scan(*key_range(ADMIN_LOG, b"")))

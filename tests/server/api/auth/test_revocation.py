@@ -9,7 +9,6 @@ import pytest
 from kvnode.server.api.auth import revocation
 from kvnode.server.core.acl.lookup import find_by_secret
 from kvnode.server.core.acl.models import Policy, Token, put, token_rows
-from kvnode.server.core.feature_levels import LEVEL
 from kvnode.server.core.store.commands.acl import AclWrite
 from kvnode.server.core.store.commands.kv import KvSet
 from kvnode.server.core.store.store import Store
@@ -160,9 +159,9 @@ def test_token_is_not_checked_until_a_snapshot_replaces_the_discarded_state(is_d
     """The empty store has no tokens, which does not mean that they were revoked."""
     token = Token("accessor", "secret")
     store, snapshot = Store(MemoryEngine()), Store(MemoryEngine())
-    apply(store, AclWrite(0, tuple(token_rows(token, LEVEL))))
+    apply(store, AclWrite(0, tuple(token_rows(token))))
     if not is_deleted:
-        apply(snapshot, AclWrite(0, tuple(token_rows(token, LEVEL))))
+        apply(snapshot, AclWrite(0, tuple(token_rows(token))))
     apply(snapshot, KvSet(b"key", b""))
     apply(snapshot, AclWrite(1, (put(Policy("p", "p")),)))
     world = World()

@@ -5,10 +5,10 @@ import time
 import pytest
 
 from kvnode.server.api.backup.archive.deadlines import ttl_fields
-from kvnode.server.core.features import Feature
 from kvnode.server.core.store.encoding.ttls import Countdown, KeyTtl, stamp_time
 from kvnode.server.replication.replica.known_time import KnownTime, Span
 from kvnode.server.replication.replica.wall_clock import INTERVAL_S
+from tests.support.released_volumes import FOLDER
 from tests.support.replicas import ME, OTHER
 
 TTL_S, USED_S, SHELVED_S = 1000, 20, 40
@@ -72,16 +72,10 @@ async def test_lone_node_counts_the_age_of_its_own_archive(site):
     assert 0 <= left_s(site) - (TTL_S - USED_S - SHELVED_S) + 0.2 <= 2.5
 
 
-async def test_ttl_starts_again_below_the_feature_level(site, new_site):
-    archive = await saved_by(site)
-    other = await new_site(level=Feature.KEY_DEADLINES.level - 1)
-    await other.restore(archive)
-    assert countdown(other) is None
-
-
-async def test_key_of_an_older_archive_counts_from_the_restore(site, new_site):
-    archive = await saved_by(await new_site(level=Feature.KEY_DEADLINES.level - 1))
+async def test_key_of_an_older_archive_counts_from_the_restore(site):
+    """The archive has one key with a TTL, which is ten years, and no deadline."""
+    archive = (FOLDER / "0.9.0-snapshot.snap").read_bytes()
     use_virtual_time(site, time.time())
     await site.restore(archive)
     advance(site, USED_S)
-    assert 0 <= left_s(site) - (TTL_S - USED_S) + 0.2 <= 2.5
+    assert 0 <= left_s(site) - (3650 * 86_400 - USED_S) + 0.2 <= 2.5

@@ -6,8 +6,10 @@ from typing import Any
 import pytest
 
 from kvnode.server.api.backup.archive import state as kinds
+from kvnode.server.core import feature_levels
 from kvnode.server.core.acl.builtin import READ_ONLY_ID
 from kvnode.server.core.feature_levels import LEVEL, LEVEL_FLOOR
+from kvnode.server.core.store.encoding.catalog import CheckDefinition
 from tests.server.api.backup.sites import PATH, Site, skipped
 from tests.support.archives import ID, SESSION, archive, key, state
 from tests.support.replicas import ObservedReplica
@@ -124,7 +126,12 @@ async def test_large_records_are_restored(site: Site) -> None:
 
 
 @pytest.mark.parametrize("level", [LEVEL, LEVEL_FLOOR])
-async def test_check_from_another_host_is_restored_only_with_its_restriction(start, level) -> None:
+async def test_check_is_restored_only_at_the_level_of_its_fields(start, level, monkeypatch) -> None:
+    """The restriction of a check from another host stands in for a field of the next level."""
+    shape = feature_levels._SHAPES[CheckDefinition]
+    position = CheckDefinition._fields.index("is_remote")
+    newer = shape._replace(fields=(*shape.fields, (position, LEVEL, False)))
+    monkeypatch.setitem(feature_levels._SHAPES, CheckDefinition, newer)
     source = await start(cluster_hosts=("kv",))
     check = {"HTTP": "http://web.example/", "Interval": "10s"}
     body = json.dumps({"Name": "web", "Address": "192.0.2.7", "Check": check})

@@ -11,7 +11,6 @@ import pytest
 from kvnode.server.api.http.listing.json_stream import Body
 from kvnode.server.api.http.messages import dump_json, prettify
 from kvnode.server.core.acl.models import Grants, Policy, Role, Token, hashed, put, token_rows
-from kvnode.server.core.feature_levels import LEVEL
 from kvnode.server.core.store.commands.acl import AclWrite
 from kvnode.server.core.store.commands.base import Command
 from kvnode.server.core.store.commands.catalog import Register
@@ -81,7 +80,7 @@ def commands() -> Iterator[Command]:
         grants = Grants((id_,))
         puts = [put(Policy(id_, name)), put(Role(id_, name, "", grants))]
         token = Token(id_, hashed(name), grants=grants, roles=(id_,))
-        yield AclWrite(1 << 40, (*puts, *token_rows(token, LEVEL)))
+        yield AclWrite(1 << 40, (*puts, *token_rows(token)))
 
 
 @pytest.mark.integration

@@ -11,7 +11,6 @@ from kvnode.common.tls.authority import make_ca
 from kvnode.server.api.auth.key_sets import KeySets, KeySource
 from kvnode.server.core.acl.lookup import find_all
 from kvnode.server.core.acl.models import Token, hashed, token_rows
-from kvnode.server.core.feature_levels import LEVEL
 from kvnode.server.core.store.commands.acl import AclWrite
 from tests.support.acl.logins import CONFIG, JWK, PUBLIC, WITHOUT_KEYS, login, prepare, signed
 
@@ -220,7 +219,7 @@ async def test_logins_remove_expired_tokens(acl_client):
     rows = []
     for number in range(150):
         accessor = f"{number:08x}-1111-4111-8111-111111111111"
-        rows += token_rows(Token(accessor, hashed(accessor), expires="2020-01-01T00:00:00Z"), LEVEL)
+        rows += token_rows(Token(accessor, hashed(accessor), expires="2020-01-01T00:00:00Z"))
     acl_client.node.replica.apply(AclWrite(2**40, tuple(rows)))
     left = []
     for _ in range(2):

@@ -10,7 +10,6 @@ from kvnode.common.tls.authority import make_ca
 from kvnode.server.core.acl.models import Grants, Token, hashed, token_rows
 from kvnode.server.core.acl.rules import parse_rules
 from kvnode.server.core.acl.templates import check_template_rules
-from kvnode.server.core.feature_levels import LEVEL
 from kvnode.server.core.store.commands.acl import AclWrite
 from tests.support.acl.client import AclClient
 from tests.support.acl.logins import CONFIG, login, signed
@@ -198,6 +197,6 @@ async def test_token_size_counts_a_template_for_each_name(acl_client: AclClient)
 async def test_denial_does_not_show_an_accessor_that_is_the_secret(acl_client: AclClient) -> None:
     secret = str(uuid.uuid4())
     token = Token(secret, hashed(secret), grants=Grants(templates=(("missing", "red"),)))
-    acl_client.node.replica.apply(AclWrite(2**40, tuple(token_rows(token, LEVEL))))
+    acl_client.node.replica.apply(AclWrite(2**40, tuple(token_rows(token))))
     denied = await acl_client.request("GET", "/v1/kv/a", secret=secret)
     assert ("does not exist" in denied.text, secret in denied.text) == (True, False)

@@ -10,8 +10,6 @@ from structlog.testing import capture_logs
 from kvnode.server.core.acl.builtin import HIDDEN
 from kvnode.server.core.acl.lookup import find
 from kvnode.server.core.acl.models import Person, Token, as_stored
-from kvnode.server.core.feature_levels import LEVEL
-from kvnode.server.core.features import Feature
 from tests.support.acl.client import AclClient, secret_for, start_with_acls
 from tests.support.http.wire import Wire
 from tests.support.server import Start
@@ -76,8 +74,8 @@ async def test_clone_has_its_own_secret_and_no_log_has_any(acl_client: AclClient
 
 def test_secret_of_a_person_is_not_stored() -> None:
     token = Token("accessor", "hash", secret_id="secret")
-    assert as_stored(token, LEVEL) == token
-    assert not as_stored(token._replace(person=Person("ann", "issuer", "1")), LEVEL).secret_id
+    assert as_stored(token) == token
+    assert not as_stored(token._replace(person=Person("ann", "issuer", "1"))).secret_id
 
 
 async def test_archive_has_secrets_only_on_request(acl_client: AclClient, start: Start) -> None:
@@ -106,22 +104,17 @@ async def test_restore_keeps_the_secret_that_the_cluster_knows(
     assert await shown(acl_client, token) == {HIDDEN if is_recreated else token["SecretID"]}
 
 
-async def test_no_secret_is_stored_below_the_level_until_an_update_supplies_it(
-    acl_client: AclClient, start: Start, monkeypatch: pytest.MonkeyPatch
+async def test_update_supplies_a_secret_that_the_cluster_lacks(
+    acl_client: AclClient, start: Start
 ) -> None:
-    restored = await acl_client.make("token")
-    archive = (await acl_client.request("GET", "/v1/snapshot?secrets=true")).body
+    token = await acl_client.make("token")
+    archive = (await acl_client.request("GET", "/v1/snapshot")).body
     other = await start_with_acls(start)
-    with monkeypatch.context() as patch:
-        patch.setattr("kvnode.server.api.backup.archive.acls.LEVEL", LEVEL + 1)
-        patch.setattr(Feature.TOKEN_SECRETS, "level", LEVEL + 1)
-        assert (await other.request("PUT", "/v1/snapshot", archive)).status == 200
-        created = await other.make("token")
-    for token in (restored, created):
-        assert await shown(other, token) == {HIDDEN}
-        path = f"token/{token['AccessorID']}"
-        wrong = json.dumps({"SecretID": token["AccessorID"]}).encode()
-        assert (await other.request("PUT", f"/v1/acl/{path}", wrong)).status == 500
-        assert (await other.make(path, SecretID=HIDDEN))["SecretID"] == HIDDEN
-        assert (await other.make(path, SecretID=token["SecretID"]))["Hash"] == token["Hash"]
-        assert await shown(other, token) == {token["SecretID"]}
+    assert (await other.request("PUT", "/v1/snapshot", archive)).status == 200
+    assert await shown(other, token) == {HIDDEN}
+    path = f"token/{token['AccessorID']}"
+    wrong = json.dumps({"SecretID": token["AccessorID"]}).encode()
+    assert (await other.request("PUT", f"/v1/acl/{path}", wrong)).status == 500
+    assert (await other.make(path, SecretID=HIDDEN))["SecretID"] == HIDDEN
+    assert (await other.make(path, SecretID=token["SecretID"]))["Hash"] == token["Hash"]
+    assert await shown(other, token) == {token["SecretID"]}

@@ -27,7 +27,6 @@ from kvnode.server.core.acl.models import (
     put,
     token_rows,
 )
-from kvnode.server.core.feature_levels import LEVEL
 from kvnode.server.core.store.commands.acl import AclPut, AclWrite, read_acl_rows
 from tests.support.acl.client import AclClient
 from tests.support.replicas import ObservedReplica
@@ -40,7 +39,7 @@ def write(replica: ObservedReplica, *puts: AclPut) -> None:
 
 
 def log_in(replica: ObservedReplica, method: str, accessor: str) -> None:
-    write(replica, *token_rows(Token(accessor, hashed(accessor), auth_method=method), LEVEL))
+    write(replica, *token_rows(Token(accessor, hashed(accessor), auth_method=method)))
 
 
 def fill(replica: ObservedReplica, monkeypatch: pytest.MonkeyPatch) -> Counted:

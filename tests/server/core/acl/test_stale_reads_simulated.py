@@ -73,7 +73,7 @@ class TokenHistory:
         if read_acl_row(get, KINDS[Token], TOKEN.row_id) is None:
             if as_of >= self._index:  # otherwise the command is rejected
                 self.gone_since = None
-            leader.submit(AclWrite(as_of, tuple(token_rows(TOKEN, LEVEL))))
+            leader.submit(AclWrite(as_of, tuple(token_rows(TOKEN))))
         else:
             leader.submit(AclWrite(as_of, (), tuple(rows_of(TOKEN))))
 
@@ -135,7 +135,7 @@ def test_every_node_serves_its_first_stale_read_throughout_the_promised_outage()
     cluster = SimulatedCluster(3)
     leader = cluster.found().led_by(0)
     cluster.submit(leader, RaiseLevel(LEVEL))
-    cluster.submit(leader, AclWrite(0, tuple(token_rows(TOKEN, LEVEL))))
+    cluster.submit(leader, AclWrite(0, tuple(token_rows(TOKEN))))
     readers = [StaleReader(machine) for machine in cluster.machines]
     cluster.run(3.9)
     for machine in cluster.machines:

@@ -44,7 +44,7 @@ async def replicas(servers):
 
 @pytest.fixture
 def no_earlier_instances(monkeypatch):
-    """Apply the rules of a cluster whose upgrade is not finalized."""
+    """Apply entries as below feature level 8, which leaves the records of an older release."""
     monkeypatch.setattr(Feature.EARLIER_INSTANCES, "level", LEVEL + 1)
 
 
@@ -107,7 +107,6 @@ async def test_displaced_replicas_leave_their_successor_alone(servers, replicas)
     assert "instance-id" in warning_of(response)
     for client in (*replicas[:3], servers.client(1, "kvnode-1:8500", ADDRESSES[0])):
         for path in (
-            "agent/check/fail/service:web-1",
             "agent/service/maintenance/web-1?enable=true",
             "agent/check/deregister/service:web-1",
             DEREGISTER,
@@ -119,25 +118,6 @@ async def test_displaced_replicas_leave_their_successor_alone(servers, replicas)
     assert '"web-1"' in finding
     await servers.lb(1).put(DEREGISTER)
     assert await passing(servers) == []
-
-
-@pytest.mark.usefixtures("no_earlier_instances")
-async def test_displaced_replica_takes_the_id_back_when_its_successor_expires(servers, replicas):
-    beat, check = "agent/check/pass/service:web-1", {"TTL": "5s"}
-    for client, address in zip(replicas[:3], ADDRESSES, strict=False):
-        await client.register(address=address, Check=check)
-    assert advice.DISPLACED in warning_of(await replicas[0].put(beat))  # critical, but new
-    await asyncio.sleep(7)
-    assert await servers.client(0, source=ADDRESSES[0], token="").status(beat) == 403
-    response = await replicas[0].request("PUT", beat)
-    assert response.status == 500
-    assert response.text == 'CheckID "service:web-1" does not have associated TTL'
-    assert advice.DISPLACED in warning_of(await replicas[0].put(DEREGISTER))
-    await replicas[0].register(address=ADDRESSES[0], Check=check)
-    # An error here would make the two survivors displace each other before every heartbeat.
-    assert advice.DISPLACED in warning_of(await replicas[1].put(beat))
-    await replicas[0].put(beat)
-    assert await passing(servers) == [ADDRESSES[0]]
 
 
 @pytest.mark.parametrize(

@@ -33,12 +33,12 @@ def test_member_below_the_cluster_level_may_use_only_the_ask_lane():
 
 @pytest.mark.parametrize("cluster_id", ["c", ""])
 def test_peer_below_the_floor_may_use_only_the_ask_lane_and_is_told_the_remedy(cluster_id):
-    old = THEIRS._replace(cluster_id=cluster_id, level=LEVEL_FLOOR - 1, version="0.7.0")
+    old = THEIRS._replace(cluster_id=cluster_id, level=LEVEL_FLOOR - 1, version="0.9.0")
     assert admit(old, lane=Lane.ASK) is None
     reason, why = check_peer(OURS, old, lane=Lane.BULK, expected="", removed=False)
     assert reason is RejectReason.PROTOCOL
     assert why.startswith(
-        "kvnode-1 runs kvnode 0.7.0, but its peers need 0.8.0 or newer: stop every"
+        "kvnode-1 runs kvnode 0.9.0, but its peers need 0.10.0 or newer: stop every"
     )
 
 

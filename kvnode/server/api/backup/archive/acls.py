@@ -58,7 +58,6 @@ from kvnode.server.core.acl.models import (
 from kvnode.server.core.acl.models import KINDS as ROW_KINDS
 from kvnode.server.core.acl.rules import parse_stored_rules
 from kvnode.server.core.acl.templates import TEMPLATES, is_built_in
-from kvnode.server.core.feature_levels import LEVEL
 from kvnode.server.core.store.commands.acl import AclPut, AclWrite, read_acl_index, read_acl_row
 from kvnode.server.core.store.commands.base import check_command
 from kvnode.server.core.store.encoding.validation import INT64_MAX
@@ -352,7 +351,7 @@ class AclReader:
             claims=exact_text(records.extra(fields), b"Claims"),
             secret_id=secret if known in ("", hashed(secret)) else "",
         )
-        return token_rows(token, LEVEL)  # the restore applies the cluster's level
+        return token_rows(token)
 
     def _policy(self, fields: Fields) -> list[AclPut]:
         """Return the row of a policy with its text unchanged. Dropping a policy could drop a deny."""

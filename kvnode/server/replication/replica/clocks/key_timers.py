@@ -11,7 +11,6 @@ meantime survives, whichever entry comes first.
 import math
 from typing import Final, NamedTuple
 
-from kvnode.server.core.features import Feature
 from kvnode.server.core.store.commands.kv_expiry import KvCountdowns, KvExpire
 from kvnode.server.core.store.encoding.ttls import KeyTtl
 from kvnode.server.core.store.encoding.validation import INT64_MAX
@@ -40,7 +39,6 @@ class _Basis(NamedTuple):
     """What the timers were computed from. When it changes, all keys are scanned again."""
 
     grace_until: float
-    has_level: bool
     has_time: bool
     has_new_readings: bool
     is_agreed: bool
@@ -120,7 +118,6 @@ class KeyTimers:
         known = self._wall_clock.known()
         basis = _Basis(
             grace_until,
-            self._store.level() >= Feature.KEY_DEADLINES.level,
             bool(known.spans),
             self._wall_clock.has_new_readings,
             self._wall_clock.is_agreed,
@@ -178,7 +175,7 @@ class KeyTimers:
         The next leader may not know of an outage, because it cannot tell one from its own restart.
         """
         basis, countdown = self._basis, ttl.countdown
-        if basis is None or not (basis.has_level and basis.has_time):
+        if basis is None or not basis.has_time:
             return
         if (
             countdown is None

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 
 from kvnode.errors import KvnodeError
-from kvnode.server.core.features import Feature
 from kvnode.server.core.raft.types import Index
 from kvnode.server.core.store.results import Result
 from kvnode.server.core.store.retention.expiry import ExpiryPolicy
@@ -40,7 +39,8 @@ class HistoryExpirer:
         if self._policy is None or self._policy.keep_s != keep_s:
             self._policy = ExpiryPolicy(keep_s, self._wall_clock)
         self._policy.sightings.note(now, node.store.data_index)
-        if not self._is_busy and node.store.level() >= Feature.VALUE_EXPIRY.level:
+        # Older values count from the entry that raises the level, so a pass before it would erase them early.
+        if not self._is_busy and not node.is_below_floor:
             self._pass()
 
     def _is_current(self) -> bool:

@@ -5,7 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from kvnode.errors import ValuePurged
-from kvnode.server.core.feature_levels import LEVEL, LEVEL_FLOOR
+from kvnode.server.core.feature_levels import LEVEL
+from kvnode.server.core.features import Feature
 from kvnode.server.core.store.commands.cluster import RaiseLevel
 from kvnode.server.core.store.commands.history import Position
 from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet
@@ -18,6 +19,7 @@ from tests.support.store.applying import all_changes
 from tests.support.store.checks import check
 from tests.support.store.memory import MemoryEngine
 
+BEFORE_EXPIRY = Feature.VALUE_EXPIRY.level - 1
 KEEP = 7 * DAY
 
 
@@ -121,7 +123,7 @@ def test_retained_values_and_large_deletes_expire(engine):
 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_older_values_count_from_finalization(restarts):
-    leader = ExpiringLeader(MemoryEngine(), LEVEL_FLOOR)
+    leader = ExpiringLeader(MemoryEngine(), BEFORE_EXPIRY)
     leader.write(KvSet(b"a", b"secret"))
     leader.write(KvDelete(b"a"))
     leader.wait(30 * DAY)
@@ -135,7 +137,7 @@ def test_older_values_count_from_finalization(restarts):
 @pytest.mark.parametrize("error_s", [-30 * DAY, 3000 * DAY])
 @pytest.mark.parametrize("is_upgrade", [False, True])
 def test_stamp_of_a_wrong_clock_does_not_change_the_deadline(error_s, is_upgrade, restarts):
-    leader = ExpiringLeader(MemoryEngine(), LEVEL_FLOOR if is_upgrade else LEVEL)
+    leader = ExpiringLeader(MemoryEngine(), BEFORE_EXPIRY if is_upgrade else LEVEL)
     leader.write(KvSet(b"a", b"secret"))
     leader.wait(2 * KEEP)
     leader.now += error_s

@@ -3,7 +3,6 @@
 import pytest
 
 from kvnode.server.core.features import Feature
-from kvnode.server.core.store.commands.cluster import RaiseLevel
 from kvnode.server.core.store.commands.kv_copy import KvCopy
 from kvnode.server.core.store.commands.sessions import KvPut
 from kvnode.server.replication.replica.clocks import key_timers
@@ -11,20 +10,19 @@ from kvnode.server.replication.replica.clocks.key_timers import GRACE_S, KeyTime
 from kvnode.server.replication.replica.clocks.leader_clock import LeaderClock
 from kvnode.server.replication.replica.known_time import KnownTime
 from kvnode.server.replication.replica.wall_clock import WallClock
+from tests.support.builds import CURRENT, PREVIOUS_BUILD
 from tests.support.cluster import SimulatedCluster
-from tests.support.machine import Completion
 from tests.support.planted import fails_with
 
 LATE_S = 3.0
 """The margin for the error of a stamp, and the time for reading the other clocks."""
-LEVEL = Feature.KEY_DEADLINES.level
 
 
-def started(count=3, level=LEVEL, errors=()):
+def started(count=3, errors=()):
     cluster = SimulatedCluster(count, finalize_after_s=0)
     for machine, error_s in zip(cluster.machines, errors, strict=False):
         machine.clock_error_s = error_s
-    cluster.found(level).led_by(0)
+    cluster.found().led_by(0)
     return cluster
 
 
@@ -373,14 +371,19 @@ def test_full_volume_is_an_outage():
     assert expiry(cluster) == pytest.approx(freed + GRACE_S, abs=1)
 
 
-def test_existing_key_gets_its_deadline_at_finalization():
-    cluster = started(level=LEVEL - 1)
-    put(cluster, 20)
+def test_key_of_an_older_release_gets_its_deadline_at_the_level_floor():
+    cluster = SimulatedCluster(3, finalize_after_s=0)
+    for machine in cluster.machines:
+        machine.build = PREVIOUS_BUILD
+    cluster.found(Feature.KEY_DEADLINES.level - 1).led_by(0)
+    put(cluster, 60)
     cluster.run(10)
     assert [ttl.countdown for _, ttl in cluster.leader().replica.store.ttls()] == [None]
-    leader = cluster.transfer_leadership_to(1)
-    deadline = cluster.world.now + 20
-    leader.replica.write_internal(RaiseLevel(LEVEL), Completion())
+    for machine in cluster.machines:
+        machine.build = CURRENT
+    deadline = stop_all(cluster, 100) + 60
+    cluster.run(10)
+    cluster.transfer_leadership_to(1)
     cluster.run(10)
     cluster.transfer_leadership_to(2)
     assert deadline - 0.2 <= expiry(cluster) <= deadline + LATE_S

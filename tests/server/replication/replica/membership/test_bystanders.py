@@ -343,7 +343,7 @@ def test_reinstated_servers_serve_again_once_the_other_cluster_is_gone() -> None
     assert serving(cluster) == [n0, n1]
 
 
-def test_standing_of_the_previous_release_is_understood() -> None:
+def test_standing_of_an_older_release_is_understood() -> None:
     fields = ["id", False, True, True, False, True, False, True, 3, 9, True, True, False]
     assert STANDING.parse_request(fields) == Standing(*fields, has_moved=False)
     assert STANDING.parse_request([*fields, True, "appended"]).has_moved

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvnode.errors import LevelTooLow, NoLeader
+from kvnode.errors import Compacted, LevelTooLow, NoLeader
 from kvnode.server.core.feature_levels import LEVEL, LEVEL_FLOOR
 from kvnode.server.core.store.commands.kv import KvSet
 from kvnode.server.replication.replica.codec import encode
@@ -97,16 +97,36 @@ def test_leader_appends_nothing_else_and_counts_no_time_until_the_floor_is_appli
     assert write.error is None
 
 
-@pytest.mark.parametrize("level", [2, OLD])
-def test_empty_node_in_an_unfinalized_cluster_names_the_cause(level):
-    cluster = unfinalized_cluster(level, log_entries_max=4)
+def test_old_value_counts_from_the_floor_however_long_its_entry_takes():
+    cluster = unfinalized_cluster(count=1, history_keep_s=20.0)
+    (machine,) = cluster.machines
+    cluster.submit(machine, KvSet(b"k", b"new"))
+    created = machine.replica.store.get(b"k").create_index
+    cluster.run(60)
+    last_index = machine.replica.raft.log.last_index
+    upgrade(machine)
+    cluster.until(lambda: machine.replica.raft.log.last_index > last_index + 1)
+    machine.journal.hold = True
+    cluster.run(3)
+    assert machine.replica.store.level() == OLD
+    machine.journal.hold = False
+    machine.journal.release()
+    cluster.run(15)
+    assert machine.replica.store.as_of(b"k", created).value == b"old"
+    cluster.run(10)
+    with pytest.raises(Compacted):
+        machine.replica.store.as_of(b"k", created)
+
+
+def test_empty_node_in_an_unfinalized_cluster_names_the_cause():
+    cluster = unfinalized_cluster(log_entries_max=4)
     for number in range(20):
         cluster.submit(cluster.machines[0], KvSet(b"%d" % number, b""))
     cluster.until(lambda: cluster.machines[0].replica.raft.log.base.index)
     new = cluster.add("new")
     new.start()
     cluster.until(lambda: condition(new))
-    assert condition(new).startswith(f"the cluster is at feature level {level}, and kvnode")
+    assert condition(new).startswith(f"the cluster is at feature level {OLD}, and kvnode")
     cluster.machines[0].replica.finalize_upgrade(Completion())
     cluster.until(lambda: is_caught_up(new))
 
@@ -178,7 +198,7 @@ def test_member_below_the_floor_gets_no_entries_and_does_not_stop_the_others():
     old.start()
     cluster.run(30)
     assert cluster.leader() is None
-    assert f"n2 runs kvnode 0.7.0, but its peers need 0.8.0 or newer: {PROCEDURE}" in condition(
+    assert f"n2 runs kvnode 0.8.0, but its peers need 0.10.0 or newer: {PROCEDURE}" in condition(
         first
     )
     last_index = old.replica.raft.log.last_index
@@ -273,7 +293,7 @@ def test_old_empty_node_is_told_why_it_cannot_join():
     old.build, old.level = PREVIOUS_BUILD, OLD
     old.start()
     cluster.run(15)
-    assert f"old runs kvnode 0.7.0, but its peers need 0.8.0 or newer: {PROCEDURE}" in (
+    assert f"old runs kvnode 0.8.0, but its peers need 0.10.0 or newer: {PROCEDURE}" in (
         old.replica.status().reason
     )
     assert len(cluster.leader().replica.raft.membership.members) == 3

@@ -84,11 +84,11 @@ def test_one_old_member_keeps_the_cluster_at_the_old_level() -> None:
         completion = finalize(machine)
         found.until(lambda a=completion: a.calls)
         assert isinstance(completion.error, LevelTooLow)
-        assert "0.10.0 or newer on all members: n2 runs kvnode 0.8.0" in str(completion.error)
+        assert "0.11.0 or newer on all members: n2 runs kvnode 0.10.0" in str(completion.error)
     assert appended(found) == before, "nothing was appended"
     for machine in found.machines[:2]:
         status = waits_for(found, machine)
-        assert status == (OLD, NEW, "n2 runs kvnode 0.8.0", -1)
+        assert status == (OLD, NEW, "n2 runs kvnode 0.10.0", -1)
 
 
 def test_rollback_of_a_member_restarts_the_finalization_timer() -> None:
@@ -140,8 +140,8 @@ def test_old_node_cannot_join_and_the_error_names_both_versions() -> None:
         new.start()
         found.run(10)
         reason = new.replica.status().reason
-        assert f"{new.name} runs kvnode 0.8.0" in reason
-        assert "its peers need 0.10.0 or newer: start that version there" in reason
+        assert f"{new.name} runs kvnode 0.10.0" in reason
+        assert "its peers need 0.11.0 or newer: start that version there" in reason
         assert new.replica.raft.log.last_index == 0
         assert len(found.machines[0].replica.raft.membership.members) == 3
         replace(new, NEW)
@@ -211,7 +211,7 @@ def test_a_new_field_waits_for_its_level_and_then_works() -> None:
         rejected = machine.submit(KvDelete(b"k", 7))
         found.run(1)
         assert isinstance(rejected.error, LevelTooLow)
-        assert "n2 runs kvnode 0.8.0" in str(rejected.error)
+        assert "n2 runs kvnode 0.10.0" in str(rejected.error)
         assert appended(found) == before
         plain = machine.submit(KvDelete(b"k"))
         found.run(1)
@@ -267,8 +267,8 @@ def test_follower_sends_an_old_leader_nothing_that_it_cannot_read() -> None:
     finalized = finalize(follower)
     found.run(1)
     for completion in (rejected, finalized):
-        assert "n0 runs kvnode 0.8.0" in str(completion.error)
-    assert "n0 runs kvnode 0.8.0" in waits_for(found, found.machines[2]).waiting_for
+        assert "n0 runs kvnode 0.10.0" in str(completion.error)
+    assert "n0 runs kvnode 0.10.0" in waits_for(found, found.machines[2]).waiting_for
 
 
 @pytest.mark.usefixtures("deletes_are_new")

@@ -76,7 +76,6 @@ from kvnode.server.core.acl.serializers import (
 )
 from kvnode.server.core.store.acl_indexes import IndexedRows
 from kvnode.server.core.store.commands.acl import AclPut, read_acl_row
-from kvnode.server.core.store.commands.cluster import read_level
 from kvnode.server.core.store.commands.permissions import Access, Permission
 from kvnode.server.core.store.readable import ReadableStore
 from kvnode.server.core.store.view import View
@@ -223,7 +222,7 @@ class AclRoutes:
                 )
             self._check_unused(source, token.row_id, secret)
             return AclChange(
-                [*token_rows(token, read_level(source.get)), AclPut(*BOOTSTRAP, b"")],
+                [*token_rows(token), AclPut(*BOOTSTRAP, b"")],
                 (),
                 lambda index: (
                     {"ID": secret} | token_json(source, with_indexes(token, index), secret)
@@ -541,7 +540,7 @@ def _shows_secrets(request: Request, store: ReadableStore) -> bool:
 def _plan_token(source: IndexedRows, token: Token, secret: str) -> AclChange:
     """Plan the write of a token. The response shows ``secret`` unless it is empty."""
     return AclChange(
-        token_rows(token, read_level(source.get)),
+        token_rows(token),
         (),
         lambda index: token_json(source, with_indexes(token, index), secret),
     )

@@ -104,7 +104,7 @@ class BatchWriter:
         def addition(source: IndexedRows) -> Addition[Token] | None:
             if (token := build(source)) is None:
                 return None
-            rows = token_rows(token, self._replica.store.level())
+            rows = token_rows(token)
             return Addition(rows, names_of(token), partial(with_indexes, token))
 
         return await self.write(addition)

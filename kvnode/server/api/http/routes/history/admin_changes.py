@@ -6,7 +6,6 @@ from typing import Any, Final, NamedTuple
 
 from kvnode.common.gocompat.go_text import quote
 from kvnode.common.net.api_error import ApiError
-from kvnode.errors import LevelTooLow
 from kvnode.server.api.http.kv_serializers import stamp_json
 from kvnode.server.api.http.listing.json_stream import Document, Items
 from kvnode.server.api.http.listing.past_lists import Moment
@@ -16,7 +15,6 @@ from kvnode.server.api.http.parameters import CONSISTENT, DC, MAX_STALE, STALE, 
 from kvnode.server.api.http.router import Group, Route, data_route
 from kvnode.server.api.http.routes.keys.kv_parameters import parse_moment
 from kvnode.server.core.acl.filtered_store import hidden_kinds
-from kvnode.server.core.features import Feature
 from kvnode.server.core.store import admin_log
 from kvnode.server.core.store.admin_log import CHANGES_MAX, KINDS, RecordedChange
 from kvnode.server.core.store.encoding.history import Stamp
@@ -93,8 +91,6 @@ def _changes(request: Request) -> Read:
     )
 
     def read(store: ReadableStore, *_: object) -> Listing:
-        if store.level() < Feature.ADMIN_LOG.level:
-            raise LevelTooLow("changes are recorded only after the upgrade has been finalized")
         hidden = sorted(hidden_kinds(store).intersection(query.kinds))
         return Listing(Document(("changes", query), partial(_document, query, hidden)))
 

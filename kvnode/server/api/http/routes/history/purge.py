@@ -26,7 +26,6 @@ from kvnode.server.core.acl.filtered_store import (
     unfiltered,
 )
 from kvnode.server.core.acl.rules import Access
-from kvnode.server.core.features import Feature
 from kvnode.server.core.store.commands.purge import PurgeHistory, to_purge
 from kvnode.server.core.store.encoding.retention import ChangeId
 from kvnode.server.core.store.purge_plan import PurgePlan, plan_purge
@@ -63,7 +62,6 @@ def _purge(settings: HttpSettings, request: Request) -> Read:
 
 
 def _planning(store: ReadableStore, purge: PurgeHistory) -> Steps[Operation]:
-    follows_moves = store.level() >= Feature.MOVED_PURGE.level
     with closing(store.view()) as view:
         rules = unaudited_authorizer(view)
 
@@ -74,7 +72,7 @@ def _planning(store: ReadableStore, purge: PurgeHistory) -> Steps[Operation]:
             unfiltered(view).past(),
             purge,
             partial(allows, Access.READ),
-            lambda key: follows_moves and allows(Access.WRITE, key),
+            partial(allows, Access.WRITE),
         )
     is_filtered = rules is not None and not rules.allows_below(b"", Access.READ)
     return _write(purge, plan.moved, _report(plan, is_filtered=is_filtered), 0)

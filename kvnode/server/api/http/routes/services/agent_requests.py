@@ -29,7 +29,6 @@ from kvnode.server.core.store.commands.shared_ids import (
     failed_checks,
     has_renamed,
     is_earlier,
-    keeps_instances,
     may_run,
 )
 from kvnode.server.core.store.encoding.catalog import CLUSTER_NODE, Check, Service, fold
@@ -252,9 +251,8 @@ class AgentRequests:
 
     def _may_register_again(self, successor: Service) -> bool:
         """Whether a displaced client can take its ID back without removing a live instance."""
-        store = self._replica.store
-        would_stay = keeps_instances(store.engine) and may_run(store.catalog(), successor)
-        return would_stay or bool(failed_checks(store.catalog(), successor))
+        catalog = self._replica.store.catalog()
+        return may_run(catalog, successor) or bool(failed_checks(catalog, successor))
 
     def _authorize(self, command: Command, store: ReadableStore) -> None:
         permissions = DECLARATIONS[type(command)].permissions

@@ -11,7 +11,7 @@ Behind a load balancer, the cluster owns the entries instead; see ``kvnode.serve
 
 from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
-from typing import Final
+from typing import Final, Never
 
 import structlog
 
@@ -52,8 +52,6 @@ from kvnode.server.core.catalog.ownership import Addressee, lacks_address, place
 from kvnode.server.core.catalog.remote_checks import RemoteChecks
 from kvnode.server.core.catalog.targets import Target
 from kvnode.server.core.catalog.validation import NODE_MAINTENANCE, SERVICE_MAINTENANCE
-from kvnode.server.core.feature_levels import LEVEL
-from kvnode.server.core.features import Feature
 from kvnode.server.core.store.commands.base import Command
 from kvnode.server.core.store.commands.catalog import (
     SHARED_CHECK_ID,
@@ -191,20 +189,15 @@ class RegistrationRoutes:
         assert service is not None
         if scope.is_cluster:
             if not self._direct_clients and lacks_address(service, command.checks):
-                plan = partial(self._register_without_address, request, command, service)
-                return confirmed(request.options, plan)
+                return confirmed(request.options, partial(self._reject_without_address, service))
             return self._register_for_cluster(request, command, service)
         if scope.addressee is Addressee.NODE:
             self._agent.ownership.keep(service.service_id)
         return self._agent.write(command)
 
     def _restricted(self, request: Request, command: Register) -> Register:
-        # A node that has no data yet knows no level, and must not take it to be low.
-        level = self._replica.store.level() or LEVEL
         probers = self._hosts_of_servers() if command.node == CLUSTER_NODE else ()
-        return self._remote_checks.restricted(
-            command, request.address, request.headers, level, probers
-        )
+        return self._remote_checks.restricted(command, request.address, request.headers, probers)
 
     def _hosts_of_servers(self) -> Iterator[str]:
         for member in self._replica.status().members:
@@ -215,12 +208,8 @@ class RegistrationRoutes:
         """Move a registration to a node. The cluster's checks also run on other hosts than the caller's."""
         return self._restricted(request, placed_on(node, command))
 
-    def _register_without_address(
-        self, request: Request, command: Register, service: Service, store: ReadableStore
-    ) -> Write:
-        """Reject a service that would be listed at this server, unless an upgrade is still pending."""
-        if self._replica.store.level() < Feature.REQUIRED_ADDRESS.level:
-            return self._register_for_cluster(request, command, service)
+    def _reject_without_address(self, service: Service, store: ReadableStore) -> Never:
+        """Reject a service that would be listed at this server. Only a permitted caller is reported."""
         require_permissions(store, [Permission("service", Access.WRITE, service.name.encode())])
         self._agent.report(advice.rejected_without_address(service))
         raise ApiError(400, advice.ADDRESS_REQUIRED)

@@ -222,7 +222,7 @@ class MembershipManager:
         """
         node = self._node
         payload: str | _TemporaryRemoval | _RequestedRemoval = node_id
-        if self._is_recorded(author):
+        if any(author):
             payload = _RequestedRemoval(node_id, round(readmit_s), author)
         elif readmit_s:
             payload = _TemporaryRemoval(node_id, round(readmit_s))
@@ -241,9 +241,6 @@ class MembershipManager:
             self.remove_here(
                 node_id, done, readmit_s=readmit_s, cause=_ON_REQUEST._replace(author=author)
             )
-
-    def _is_recorded(self, author: Author) -> bool:
-        return any(author) and self._node.store.level() >= Feature.ADMIN_LOG.level
 
     def serve_remove(
         self,
@@ -355,7 +352,7 @@ class MembershipManager:
         """
         node, raft = self._node, self._node.raft
         if not node.is_leader:
-            payload = _RequestedRemoval(name, 0, author) if self._is_recorded(author) else name
+            payload = _RequestedRemoval(name, 0, author) if any(author) else name
             self._leadership.request(FORCE_LEAVE, payload, done)
             return
         found = [m.node_id for m in raft.membership.members if name in (m.name, m.node_id)]

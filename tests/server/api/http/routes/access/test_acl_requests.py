@@ -9,7 +9,6 @@ from kvnode.common.tls.authority import make_ca
 from kvnode.server.core.acl.builtin import MANAGEMENT_ID
 from kvnode.server.core.acl.lookup import find
 from kvnode.server.core.acl.models import BindingRule, Token, hashed, put, token_rows
-from kvnode.server.core.feature_levels import LEVEL
 from kvnode.server.core.store.commands.acl import AclWrite
 from tests.support.acl.client import AclClient, acl_client
 from tests.support.acl.logins import CONFIG, login, prepare, signed
@@ -135,7 +134,7 @@ async def test_responses_can_be_sent_back_unchanged(acl_client):
 async def test_expired_token_cannot_be_read_listed_updated_or_cloned(acl_client):
     accessor = str(uuid.uuid4())
     expired = Token(accessor, hashed("s"), expires="2020-01-01T00:00:00Z")
-    acl_client.node.replica.apply(AclWrite(2**40, tuple(token_rows(expired, LEVEL))))
+    acl_client.node.replica.apply(AclWrite(2**40, tuple(token_rows(expired))))
     assert accessor not in (await acl_client.request("GET", "/v1/acl/tokens")).text
     assert (await acl_client.request("GET", f"/v1/acl/token/{accessor}")).status == 403
     assert (await send(acl_client, f"token/{accessor}", {})).status == 500
@@ -154,7 +153,7 @@ async def test_deleting_a_configured_management_token_is_an_error(acl_client):
     await check(MANAGEMENT_ID)
     row = find(acl_client.node.replica.store.engine, Token, MANAGEMENT_ID)
     restored = row._replace(row_id=str(uuid.uuid4()))
-    acl_client.node.replica.apply(AclWrite(2**40, tuple(token_rows(restored, LEVEL))))
+    acl_client.node.replica.apply(AclWrite(2**40, tuple(token_rows(restored))))
     await check(restored.row_id)
 
 

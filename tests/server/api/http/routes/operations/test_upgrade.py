@@ -10,7 +10,7 @@ from kvnode.server.core.feature_levels import LEVEL_FLOOR as OLD
 from tests.support.replicas import ObservedReplica
 from tests.support.server import HttpNode, Start
 
-TOO_OLD = "this needs kvnode 0.10.0 or newer on all members: kvnode-1 runs kvnode 0.8.0"
+TOO_OLD = "this needs kvnode 0.11.0 or newer on all members: kvnode-1 runs kvnode 0.10.0"
 
 
 @pytest.fixture
@@ -26,7 +26,7 @@ async def test_status_reports_what_blocks_the_upgrade(node: HttpNode) -> None:
         members=tuple(
             member._replace(version=version, level=level)
             for member, version, level in zip(
-                node.replica.status().members, ("0.10.0", "0.8.0"), (NEW, OLD), strict=False
+                node.replica.status().members, ("0.11.0", "0.10.0"), (NEW, OLD), strict=False
             )
         )
     )
@@ -39,8 +39,8 @@ async def test_status_reports_what_blocks_the_upgrade(node: HttpNode) -> None:
         "remaining_s": None,
     }
     assert [(one["name"], one["version"], one["level"]) for one in members] == [
-        ("kvnode-0", "0.10.0", NEW),
-        ("kvnode-1", "0.8.0", OLD),
+        ("kvnode-0", "0.11.0", NEW),
+        ("kvnode-1", "0.10.0", OLD),
     ]
 
 
