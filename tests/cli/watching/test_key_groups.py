@@ -1,5 +1,6 @@
 """Many single keys are watched over few connections."""
 
+import asyncio
 import resource
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, asynccontextmanager
@@ -9,10 +10,11 @@ from unittest import mock
 import pytest
 
 from kvnode.cli.watching import key_groups, key_watcher
-from kvnode.cli.watching.key_groups import GROUPS_MAX, Listing, group_keys, poll_keys
+from kvnode.cli.watching.key_groups import GROUPS_MAX, Listing, Pairs, group_keys, poll_keys
 from kvnode.cli.watching.key_watcher import KeyWatcher, WatchTarget
 from kvnode.client import KvnodeClient
 from kvnode.errors import KvnodeError, Overloaded, PermissionDenied
+from tests.support.planted import fails_with
 from tests.support.processes import Agent
 
 pytestmark = pytest.mark.slow
@@ -159,6 +161,49 @@ async def test_poll_never_returns_half_a_transaction(address: str, admin: Kvnode
         with mock.patch.object(kv.requester, "request", write_after_first):
             pairs = await poll_keys(kv, pairs)
     assert pairs[KEYS[0]].text == pairs[KEYS[-1]].text == "new"
+
+
+@fails_with(KeyWatcher._follow_group, "self._behind.add(keys)", "pass")
+def test_change_waits_for_a_folder_that_is_confirming_its_part_of_a_transaction(
+    address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(key_watcher, "SETTLE_S", 0.001)
+    keys = [f"two/{folder}/{number}" for folder in "ab" for number in range(GROUPS_MAX)]
+    written, deleted = keys[0], keys[-1]
+    confirm = Listing.confirm
+    has_write, has_delete, may_confirm = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    async def delay_the_delete(listing: Listing, known: Pairs, pairs: Pairs) -> bool:
+        if deleted in pairs and not pairs[deleted]:
+            has_delete.set()
+            await may_confirm.wait()
+        if pairs.get(written):
+            has_write.set()
+        return await confirm(listing, known, pairs)
+
+    async def existing(watcher: KeyWatcher) -> list[str]:
+        return [key for key in keys if await watcher.read(WatchTarget(key, is_prefix=False))]
+
+    async def watch() -> None:
+        async with (
+            KvnodeClient(address, token=MANAGEMENT) as kv,
+            aclosing(KeyWatcher(kv, lasting=True)) as watcher,
+        ):
+            await kv.transaction().delete_tree("two/").commit()
+            await existing(watcher)
+            await kv.put(deleted, "old")
+            await watcher.changed()  # each folder now has a confirmed listing
+            monkeypatch.setattr(Listing, "confirm", delay_the_delete)
+            await kv.transaction().put(written, "new").delete(deleted).commit()
+            await has_write.wait()
+            await has_delete.wait()
+            change = asyncio.create_task(watcher.changed())
+            await asyncio.wait([change], timeout=200 * key_watcher.SETTLE_S)
+            may_confirm.set()
+            await change
+            assert await existing(watcher) == [written]
+
+    asyncio.run(watch())
 
 
 async def test_too_few_open_files_are_an_error(address: str, admin: KvnodeClient) -> None:

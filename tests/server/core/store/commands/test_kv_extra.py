@@ -11,7 +11,7 @@ from kvnode.server.core.store.commands.idempotency import Idempotent, ReapIdempo
 from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.server.core.store.commands.kv_copy import KvCopy
 from kvnode.server.core.store.commands.kv_counter import KvAdd
-from kvnode.server.core.store.commands.kv_expiry import KvExpire
+from kvnode.server.core.store.commands.kv_expiry import KvCountdowns, KvExpire, set_countdowns
 from kvnode.server.core.store.commands.sessions import (
     KvLock,
     KvPut,
@@ -21,11 +21,12 @@ from kvnode.server.core.store.commands.sessions import (
 )
 from kvnode.server.core.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.server.core.store.encoding.records import RELEASE, KVPair
-from kvnode.server.core.store.encoding.ttls import KeyTtl
+from kvnode.server.core.store.encoding.ttls import Countdown, KeyTtl
 from kvnode.server.core.store.engine import Engine
 from kvnode.server.core.store.results import RefusalReason, Refused, Result
 from kvnode.server.core.store.snapshot import load
 from kvnode.server.core.store.store import Store
+from tests.support.planted import fails_with
 from tests.support.store.checks import check
 from tests.support.store.memory import MemoryEngine
 from tests.support.store.reads import (
@@ -118,6 +119,20 @@ def test_identical_write_only_renews_the_ttl(store: Store) -> None:
     assert apply(store, KvExpire(((b"a", 1),))).value == 0, "the TTL was renewed"
     assert apply(store, KvExpire(((b"a", 2),))).value == 1
     assert received == [(4, b"a", False)]
+
+
+@fails_with(set_countdowns, " and ttl.since == start", "")
+def test_countdown_is_ignored_if_the_ttl_was_renewed_meanwhile(store: Store) -> None:
+    """With the remainder of the earlier TTL, the next leader would delete the key too early."""
+    apply(store, put(b"kept", b"1", 30))
+    apply(store, put(b"renewed", b"1", 30))
+    proposed = KvCountdowns(10**15, ((b"kept", 1, SECOND), (b"renewed", 2, SECOND)))
+    apply(store, put(b"renewed", b"1", 30))
+    apply(store, proposed)
+    assert store.ttls() == [
+        (b"kept", KeyTtl(1, 30 * SECOND, Countdown(10**15, SECOND))),
+        (b"renewed", KeyTtl(3, 30 * SECOND)),
+    ]
 
 
 def test_adding_a_ttl_to_a_key_is_a_change(store: Store) -> None:
