@@ -16,7 +16,7 @@ ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_ROOT_USER_ACTION=igno
 WORKDIR /src
 
 # Compiling the hot modules takes minutes but reduces CPU usage at run time. Skip it with `--build-arg COMPILED=false`,
-# for example if the base image has no Python headers.
+# for example if the base image has no Python headers. The C compiler runs on every CPU.
 ARG COMPILED=true
 # hadolint ignore=DL3008,DL3009
 RUN if [ "${COMPILED}" = true ]; then \

@@ -89,7 +89,7 @@ def test_compiled_wheel_has_only_the_modules_of_its_own_build(checkout: Path) ->
 def test_failed_build_leaves_the_checkout_unchanged(checkout: Path) -> None:
     before = contents(checkout)
     done = run(checkout, *BUILD, f"--directory={checkout.parent}", **COMPILE, CC="false")
-    assert "Error while invoking Mypyc" in done.stderr
+    assert "mypyc or the C compiler failed" in done.stderr
     assert contents(checkout) == before
 
 

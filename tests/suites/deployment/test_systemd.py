@@ -206,7 +206,7 @@ def test_invalid_setting_fails_reload_and_restart(host: Host) -> None:
 
 def prepare_checkouts(folder: Path, release: str) -> None:
     """Create the checkouts ``old`` and ``new``, and download the wheels that pip needs for them."""
-    project = (ROOT / "pyproject.toml").read_text().replace('opt_level = "2"', 'opt_level = "0"')
+    project = (ROOT / "pyproject.toml").read_text().replace('opt_level = "1"', 'opt_level = "0"')
     for name, source in (("old", released.tree(release)), ("new", ROOT)):
         ignore = shutil.ignore_patterns("__pycache__")
         shutil.copytree(source / "kvnode", folder / name / "kvnode", ignore=ignore)
