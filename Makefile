@@ -45,7 +45,7 @@ logs: ## follow the logs of the nodes
 
 # With work stealing, each worker starts with adjacent tests, which share servers and rendered charts.
 # There is one more worker than cores, because some tests wait for a timer or the disk.
-PYTEST = $(BIN)/pytest -q -rfEs -n $$(($$(getconf _NPROCESSORS_ONLN) + 1))
+PYTEST = $(BIN)/pytest -q -rfEs -n $$(($$(getconf _NPROCESSORS_ONLN) + 1)) --file-durations build/durations/$@.tsv
 
 check: install-dev ## the linters and the quick tests of every package
 	@$(MAKE) --no-print-directory -j 2 lint quick-tests

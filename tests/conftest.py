@@ -16,6 +16,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from hypothesis.internal.entropy import deterministic_PRNG
 
+from tests.support.durations import FileDurations
 from tests.support.event_loop import VirtualTime
 from tests.support.seeds import BASE_SEED
 from tests.support.tiers import mark_tests_outside_ci
@@ -77,9 +78,20 @@ _FINISHED_FOLDER = pytest.StashKey[Any]()
 """The temporary directory of an integration test that has passed."""
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--file-durations",
+        type=Path,
+        metavar="PATH",
+        help="print the ten most expensive test files, and write the cost of every file to PATH",
+    )
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """Seed Hypothesis like the other random tests."""
+    """Seed Hypothesis like the other random tests, and start to record durations."""
+    if path := config.option.file_durations:
+        config.pluginmanager.register(FileDurations(path))
     if config.option.hypothesis_seed is None:
         config.option.hypothesis_seed = str(BASE_SEED)
 
