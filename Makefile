@@ -55,7 +55,7 @@ test: install-dev ## the linters and the tests that need only .venv, except the 
 
 .PHONY: lint quick-tests venv-tests
 quick-tests: install-dev
-	$(PYTEST) --dist worksteal -m "not slow and not integration and not soak" $(PYTEST_ARGS)
+	$(PYTEST) --dist worksteal -m "not slow and not integration and not soak and not gate" $(PYTEST_ARGS)
 
 venv-tests: install-dev
 	$(PYTEST) --dist worksteal --hypothesis-profile whole $(PYTEST_ARGS)
@@ -73,12 +73,11 @@ format: install-dev ## sort imports and format the code
 ##@ Longer tests
 
 .PHONY: test-integration
-test-integration: ## simulations, chaos, planted bugs, the chart, the browser, Consul, earlier releases, the compiled build
+test-integration: ## simulations, chaos, the chart, the browser, Consul, earlier releases, the compiled build
 	@echo 'This downloads Helm, kubectl, promtool, Consul and its clients into .cache. As root on Debian,' >&2
 	@echo 'it also installs the packages in scripts/system-packages.sh that are missing.' >&2
-	@$(MAKE) --no-print-directory -j 3 install-dev system-packages lowest
-	@$(MAKE) --no-print-directory -j 2 tools test-lowest
-	$(PYTEST) --dist loadfile --no-loadscope-reorder -m "integration and not soak" --durations 10 $(PYTEST_ARGS)
+	@$(MAKE) --no-print-directory -j 2 system-packages tools
+	$(PYTEST) --dist loadfile --no-loadscope-reorder -m "integration and not soak and not gate" $(PYTEST_ARGS)
 
 LOWEST := .cache/venv-lowest
 # Together, these tests exercise every dependency.
@@ -87,11 +86,9 @@ USING := $(addprefix tests/cli/,test_main.py test_streams.py commands/test_tls.p
 	$(addprefix tests/server/api/,backup/archive/test_container.py backup/test_encryption.py auth/test_oidc.py http/server/test_https.py) \
 	$(addprefix tests/server/replication/,discovery transport/test_metrics.py transport/test_uvloop.py) \
 	$(addprefix tests/server/core/,acl/test_login.py catalog/test_filters.py)
-.PHONY: lowest test-lowest
-lowest: # separate, so that it can be installed together with the system packages
+.PHONY: test-lowest
+test-lowest: ## test with the lowest dependency versions that pyproject.toml allows
 	@$(INSTALL) --lowest $(LOWEST) test
-
-test-lowest: lowest ## test with the lowest dependency versions that pyproject.toml allows
 	$(LOWEST)/bin/pytest -q -n auto -p no:cacheprovider $(USING) $(PYTEST_ARGS)
 
 LIVED_IN_ARGS ?=

@@ -171,7 +171,9 @@ def _prepare_long_tests(items: list[pytest.Item]) -> None:
     """
     allowed: dict[Path, float] = {}
     for item in items:
-        long = any(item.get_closest_marker(name) for name in ("slow", "integration", "soak"))
+        long = any(
+            item.get_closest_marker(name) for name in ("slow", "integration", "soak", "gate")
+        )
         if long and item.get_closest_marker("timeout") is None:
             item.add_marker(pytest.mark.timeout(LONG_S))
         marker = item.get_closest_marker("timeout")

@@ -85,6 +85,20 @@ def run_tests(compiled: Path, tmp_path: Path, markers: str, *tests: str) -> None
     run(compiled, "-m", "pytest", *words, "-m", f"{markers} and not interpreted", *tests)
 
 
+def assert_nodes_were_compiled(folder: Path) -> None:
+    logs = "".join(log.read_text() for log in folder.glob("*/*/log"))
+    assert set(re.findall(r'"compiled": ?(\w+)', logs)) == {"true"}
+
+
+def test_compiled_nodes_serve_requests(compiled: Path, tmp_path: Path) -> None:
+    """The requests go to a follower of three real processes, so they also cross the peer transport."""
+    names = ("kv", "txn", "session_routes", "catalog_routes")
+    files = [f"tests/suites/conformance/test_{name}.py" for name in names]
+    run_tests(compiled, tmp_path, "soak", "-k", "follower-process", *files)
+    assert_nodes_were_compiled(tmp_path)
+
+
+@pytest.mark.gate
 def test_package_tests_pass_on_the_compiled_build(compiled: Path, tmp_path: Path) -> None:
     packages = {
         "server/core": ("raft", "store", "acl"),
@@ -96,10 +110,10 @@ def test_package_tests_pass_on_the_compiled_build(compiled: Path, tmp_path: Path
     run_tests(compiled, tmp_path, "not (slow or integration or soak)", *folders)
 
 
+@pytest.mark.gate
 def test_chaos_tests_pass_on_compiled_nodes(compiled: Path, tmp_path: Path) -> None:
     names = ("kill", "srv", "locks_and_watchers", "nemesis")
     run_tests(
         compiled, tmp_path, "not soak", *(f"tests/suites/chaos/test_{name}.py" for name in names)
     )
-    logs = "".join(log.read_text() for log in tmp_path.glob("*/*/log"))
-    assert set(re.findall(r'"compiled": ?(\w+)', logs)) == {"true"}
+    assert_nodes_were_compiled(tmp_path)

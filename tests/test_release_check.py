@@ -189,14 +189,13 @@ def test_every_soak_file_is_in_exactly_one_part(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_every_test_target_is_in_a_part(monkeypatch: pytest.MonkeyPatch) -> None:
-    """``test-lowest`` is a part of ``test-integration``."""
     monkeypatch.setattr(soak_files, "list_files", lambda _python: [])
     everything = [*gate_parts(), *scheduled_parts()]
     assert len({each.name for each in everything}) == len(everything)
     commands = [command for each in everything for command in each.steps(1).values()]
     targets = re.findall(r"(?m)^((?:test|check-|manual)[a-z-]*):", (ROOT / "Makefile").read_text())
     run = {command[1] for command in commands if command[0] == "make"}
-    assert run == {*targets} - {"test-lowest"}
+    assert run == {*targets}
 
 
 def test_gate_begins_with_the_commands_of_ci() -> None:
@@ -253,15 +252,24 @@ def test_new(case): ...
 @mark.soak
 @mark.alone
 def test_timed(): ...
+@mark.gate
+@mark.integration
+@mark.parametrize("case", [1, 2])
+def test_moved(case): ...
+@mark.parametrize("case", [1, param(2, marks=mark.gate), param(3, marks=mark.soak)])
+def test_partly_moved(case): ...
 """
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("step", "expected"),
-    [("parallel", ["test_new[1]"]), ("alone", ["test_timed"])],
+    [
+        ("parallel", ["test_new[1]", "test_moved[1]", "test_moved[2]", "test_partly_moved[2]"]),
+        ("alone", ["test_timed"]),
+    ],
 )
-def test_gate_selects_one_case_of_each_test_outside_ci(
+def test_gate_selects_its_own_cases_and_one_of_each_soak_test(
     step: str, expected: list[str], tmp_path: Path
 ) -> None:
     (file := tmp_path / "test_examples.py").write_text(EXAMPLE_TESTS)

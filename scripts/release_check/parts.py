@@ -62,13 +62,15 @@ def _targets(targets: Sequence[str], _seed: int) -> Steps:
 
 
 def _not_in_ci(_seed: int) -> Steps:
-    """``tests/conftest.py`` adds the marker ``gate`` to one case of each test that CI never runs."""
+    """Run the tests marked ``gate``, which include one case of each test that has only ``soak`` cases."""
     pytest = [PYTHON, "-m", "pytest", "-v", "--hypothesis-profile=whole", *_DURATIONS.split()]
     # As in `make test-integration`, there is one more worker than cores, and long files start first.
     workers = [f"-n{(os.cpu_count() or 1) + 1}", "--dist=loadfile", "--no-loadscope-reorder"]
+    workers.append("--file-durations=build/durations/not-in-ci.tsv")
     return {
         "parallel": [*pytest, *workers, "-m", "gate and not alone"],
         "alone": [*pytest, "-m", "gate and alone"],
+        "lowest": ["make", "test-lowest"],
     }
 
 

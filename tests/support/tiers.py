@@ -10,6 +10,11 @@ def soak(*values: Any) -> list[Any]:
     return [pytest.param(value, marks=pytest.mark.soak) for value in values]
 
 
+def gate(*values: Any) -> list[Any]:
+    """Return parameter values that the release gate uses, but not CI."""
+    return [pytest.param(value, marks=pytest.mark.gate) for value in values]
+
+
 def sized(name: str, regular: int, large: int) -> pytest.MarkDecorator:
     """Parametrize a test by its amount of work. Only ``make soak`` runs the large size."""
     marks = [pytest.mark.soak, pytest.mark.timeout(3600)]
@@ -19,7 +24,7 @@ def sized(name: str, regular: int, large: int) -> pytest.MarkDecorator:
 def mark_tests_outside_ci(items: list[pytest.Item]) -> None:
     """Add the marker ``gate`` to the first case of each function that has only ``soak`` cases.
 
-    CI runs every other case that is collected. The tests that need Kubernetes or the ecosystem are
+    CI runs every case that has neither marker. The tests that need Kubernetes or the ecosystem are
     collected only by their own targets.
     """
     functions: dict[str, list[pytest.Item]] = {}

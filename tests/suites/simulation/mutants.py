@@ -21,24 +21,35 @@ for _module in sorted(Path(__file__).parent.glob("*_mutants.py")):
         import_module(f"tests.suites.simulation.{_module.stem}")
 
 FOUND_BY = Path(__file__).with_name("found_by.json")
-"""The seed that last detected each bug. It is tried first, because it usually still does."""
+"""A seed that detects each bug. The tests try no other."""
 _BROKEN_MUTANT = re.compile(r"(Type|Attribute|Name|UnboundLocal|Import|ModuleNotFound)Error")
 """Exceptions that indicate a broken mutant rather than a detected bug. A violation may quote them."""
 
 
+def failure_of(mutant: Mutant, seed: int) -> str | None:
+    """Run a seed with the bug planted, and return its failure, or None if it passes."""
+    with mutant.patch():
+        try:
+            run(mutant, seed)
+        except Exception as error:
+            failure = f"{type(error).__name__}: {error}".split("\n")[0]
+            if _BROKEN_MUTANT.search(failure):
+                raise
+            return failure
+    return None
+
+
+def recorded_seed(mutant: Mutant) -> int | None:
+    """Return the seed that last detected a bug, or None for a new bug."""
+    return json.loads(FOUND_BY.read_text()).get(mutant.name)
+
+
 def find(mutant: Mutant) -> tuple[int, str] | None:
     """Return a seed that fails with the bug planted, and its failure. Return None if all seeds pass."""
-    known = json.loads(FOUND_BY.read_text()).get(mutant.name, 1)
     limit = 500 if mutant.core else 100
-    with mutant.patch():
-        for seed in dict.fromkeys((known, *range(1, limit + 1))):
-            try:
-                run(mutant, seed)
-            except Exception as error:
-                failure = f"{type(error).__name__}: {error}".split("\n")[0]
-                if _BROKEN_MUTANT.search(failure):
-                    raise
-                return seed, failure
+    for seed in dict.fromkeys((recorded_seed(mutant) or 1, *range(1, limit + 1))):
+        if failure := failure_of(mutant, seed):
+            return seed, failure
     return None
 
 
