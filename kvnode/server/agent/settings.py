@@ -6,8 +6,8 @@ import socket
 from dataclasses import replace
 
 from kvnode.common.net.addresses import Address, listen_hosts, parse_address
+from kvnode.server.agent.own_address import own_address
 from kvnode.server.config import Config, SettingError
-from kvnode.server.config.interfaces import outgoing_address
 from kvnode.server.replication.discovery import Discovery, DiscoverySettings
 from kvnode.server.replication.discovery.resolver import NameResolver
 from kvnode.server.replication.ports import Scale
@@ -81,15 +81,15 @@ def peer_address(config: Config) -> Address:
     """Return the address at which peers reach this node.
 
     Raises:
-        SettingError: ``--advertise`` is not an address.
+        SettingError: ``--advertise`` is not an address, or is missing although the host needs it.
     """
-    given = config.advertise or _advertised_host(config.bind) or _own_address()
+    given = config.advertise or _advertised_host(config.bind) or own_address(config)
     try:
         address = parse_address(given, config.peer_port)
     except ValueError as error:
         raise SettingError(f"--advertise: {error}") from error
     # A wildcard is valid only for listening. A peer that connected to it would reach itself.
-    return address._replace(host=_own_address()) if address.host in _WILDCARDS else address
+    return address._replace(host=own_address(config)) if address.host in _WILDCARDS else address
 
 
 def http_address(config: Config, hosts: str, port: int) -> str:
@@ -114,7 +114,3 @@ def _advertised_host(hosts: str) -> str:
     if _WILDCARDS.intersection(found):
         return ""
     return next((host for host in found if not host.startswith(_LOOPBACK)), found[0])
-
-
-def _own_address() -> str:
-    return outgoing_address(socket.AF_INET, socket.AF_INET6)

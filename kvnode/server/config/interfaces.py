@@ -31,8 +31,14 @@ def outgoing_address(*families: int) -> str:
 
     The first of ``families`` that has a route is used. Without a route, the result is 127.0.0.1.
     """
-    for family in families:
-        with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect((_ROUTED[family], 9))
-            return str(probe.getsockname()[0])
-    return "127.0.0.1"
+    sources = (source_address(_ROUTED[family]) for family in families)
+    return next(filter(None, sources), "127.0.0.1")
+
+
+def source_address(destination: str) -> str:
+    """Return the source address of the route to an IP address, or an empty string if there is no route."""
+    family = socket.AF_INET6 if ":" in destination else socket.AF_INET
+    with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+        probe.connect((destination, 9))  # this sends nothing
+        return str(probe.getsockname()[0])
+    return ""

@@ -174,7 +174,8 @@ class Config:
     advertise: str = _network(
         "",
         "Host or host:port at which other nodes reach this one. A name is resolved again for each "
-        "connection. Defaults to --bind, or to this machine's address if that is 0.0.0.0.",
+        "connection. Defaults to --bind. If that is 0.0.0.0, it is the address of the default route, or else "
+        "of the route to a peer, or else the host's only one.",
         form="address",
         consul_json=("advertise_addr",),
     )
