@@ -540,13 +540,13 @@ updateStrategy:
   partition: 0
 
 levelCheck:
-  # -- Before an upgrade to this version of the chart changes any pod, run a Job that queries the pods. Helm stops if their
-  # cluster is too old for a rolling upgrade, and the Job's log has the steps to take instead. Argo CD runs it on every sync.
+  # -- Stop an upgrade if the cluster is too old to be rolled. The log of the Job `…-upgrade-check` then has the steps to take
+  # instead. Argo CD runs it on every sync.
   enabled: true
 
 versionCheck:
-  # -- Before an upgrade or a rollback to this revision changes any pod, run a Job with the revision's image. Helm stops if the
-  # image cannot start, rejects the settings or is too old for the data.
+  # -- Let the same Job stop an upgrade or a rollback to this revision if its image cannot start, rejects the settings or is too
+  # old for the data, or if a pod could not restart.
   enabled: true
 
 # -- Seconds that a pod must be ready before a rollout continues. This gives followers time to catch up.
@@ -759,8 +759,8 @@ jobs:
   nodeSelector: {}
   # -- Tolerations of the Job pods.
   tolerations: []
-  # -- Additional environment variables of the Job containers, such as `HTTPS_PROXY` or `AWS_CA_BUNDLE`. The level check
-  # gets none of the `extra` values.
+  # -- Additional environment variables of the Job containers, such as `HTTPS_PROXY` or `AWS_CA_BUNDLE`. The upgrade check
+  # gets the `extra` values only with `versionCheck.enabled`.
   extraEnv: []
   # -- ConfigMaps and Secrets that supply environment variables to the Job containers.
   extraEnvFrom: []

@@ -72,7 +72,7 @@ spec:
     matchExpressions:
       - key: app.kubernetes.io/component
         operator: In
-        values: [acl, backup, level-check, restore, scale, secrets, test, version-check]
+        values: [acl, backup, restore, scale, secrets, test, upgrade-check, version-check]
   policyTypes: [Ingress, Egress]
   egress:
     - {}

@@ -21,7 +21,7 @@ there. Neither prints the notes.
   claimSize         ignores a smaller size, rejects a larger one  uses the size in the values
   readerCount       keeps the autoscaler's count                  omits the count if autoscaling is enabled
   checksLevel       only for a new chart version or an old tag    runs on every sync of Argo CD
-  deployedImage     lets the level check use the tag              is empty
+  deployedImage     lets the upgrade check use the tag            is empty
   mountsSettings    keeps `settings` for pods that mount them     does not
 
 Argo CD knows the cluster's APIs, but a plain `helm template` does not:
@@ -29,8 +29,8 @@ Argo CD knows the cluster's APIs, but a plain `helm template` does not:
   Helper            With a cluster                                Under `helm template`
   hasPrometheus     skips monitors and alerts without their API   renders them
   hasGateway        skips the HTTPRoute without its API           renders it
-  isOffline         runs Jobs as hooks                            omits the test pod and both checks, and adapts
-                                                                  the Jobs to `kubectl apply` (see kvnode.hookJob)
+  isOffline         runs Jobs as hooks                            omits the test pod and the upgrade check, and
+                                                                  adapts the Jobs to `kubectl apply` (see kvnode.hookJob)
 */}}
 
 {{/*
@@ -294,8 +294,9 @@ never scales up from 0.
 {{- end -}}
 
 {{/*
-Non-empty if the Job of level-check.yaml runs. It is omitted if this version of the chart has already deployed the
-voters, unless the tag of their present or future image names an older version. A tag proves nothing, so the Job decides.
+Non-empty if the Job of upgrade-check.yaml must run even without `versionCheck.enabled`. It need not if this version of
+the chart has already deployed the voters, unless the tag of their present or future image names an older version. A tag
+proves nothing, so the Job decides.
 */}}
 {{- define "kvnode.checksLevel" -}}
 {{- if and .Values.levelCheck.enabled (not (include "kvnode.isOffline" .)) -}}

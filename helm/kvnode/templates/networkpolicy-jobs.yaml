@@ -22,7 +22,7 @@ spec:
   {{- include "kvnode.jobTraffic" . | nindent 2 }}
 {{- end }}
 ---
-{{- /* The level check depends on `lookup`, so it must not change the name of the policy above. */}}
+{{- /* The upgrade check can depend on `lookup`, so it must not change the name of the policy above. */}}
 {{- if or $hasHooks (include "kvnode.checksLevel" .) }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -36,6 +36,7 @@ spec:
 {{- end }}
 {{- end }}
 
+{{/* `version-check` is the hook of a rollback to chart 0.10.0, which runs under this policy. */}}
 {{- define "kvnode.jobTraffic" -}}
 podSelector:
   matchLabels:
@@ -43,7 +44,7 @@ podSelector:
   matchExpressions:
     - key: app.kubernetes.io/component
       operator: In
-      values: [acl, backup, level-check, restore, scale, secrets, test, version-check]
+      values: [acl, backup, restore, scale, secrets, test, upgrade-check, version-check]
 policyTypes: [Ingress, Egress]
 egress:
   - {}

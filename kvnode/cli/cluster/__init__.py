@@ -2,5 +2,5 @@
 
 ``diagnosis`` collects its state for ``status``, ``log_stream`` follows a node's log, and ``quotas`` reads and
 writes quotas. ``limits`` does the same for the rate limits of clients. ``stability`` reads the changes
-of checks for ``health``. ``version_check`` tests an image before the chart upgrades any pod.
+of checks for ``health``.
 """

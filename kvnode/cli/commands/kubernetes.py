@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -263,23 +262,3 @@ def scale_down_command(
         )
         shown = f"{len(removed)} members removed" if removed else "nothing to do"
     finish(output, shown, removed=removed)
-
-
-@app.command("check-version")
-def check_version(
-    cluster: ClusterAccess,
-    directory: Annotated[Path, typer.Argument(help="The node's settings, as the Job mounts them.")],
-    output: OutputOption = Output.text,
-) -> None:
-    """Exit with 1 if this version would reject a node's settings or the cluster's data.
-
-    Example: kvnode kubernetes check-version /etc/kvnode/settings
-    """
-    from kvnode.cli.cluster.version_check import data_problem, settings_problem
-
-    if problem := settings_problem(directory) or data_problem(cluster):
-        fail(
-            f"{problem}\nNo pod was changed. "
-            "If Helm now reports pending-rollback, roll back to the newer revision."
-        )
-    finish(output, "found no obstacle to this version")

@@ -1,25 +1,95 @@
-"""``kvnode operator upgrade``: progress of a rolling upgrade, and finalizing it."""
+"""``kvnode operator upgrade``: checks, monitors and finalizes an upgrade."""
 
-from contextlib import suppress
-from typing import Any, cast
+import asyncio
+import sys
+from pathlib import Path
+from typing import Annotated, Any, cast
 
 import typer
 
+from kvnode import __version__
+from kvnode.cli.cluster.diagnosis import diagnose
 from kvnode.cli.connection import ClusterAccess, request_object
+from kvnode.cli.durations import duration_option
 from kvnode.cli.output import (
     Output,
     OutputOption,
+    ask,
     emit_json,
     emit_table,
+    emit_text,
+    exit_unless_zero,
     fail,
     finish_effect,
     print_message,
 )
+from kvnode.cli.upgrade.remarks import Kind, Remark
+from kvnode.cli.upgrade.steps import steps_between
 from kvnode.client import KvnodeClient
 from kvnode.common.net.documents.operator import UpgradeJson
 from kvnode.errors import BadRequest, Reason
 
-app = typer.Typer(help="Monitor and finalize a rolling upgrade.", no_args_is_help=True)
+app = typer.Typer(help="Check, monitor and finalize an upgrade.", no_args_is_help=True)
+
+
+@app.command("check")
+def check(
+    cluster: ClusterAccess,
+    node: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[FILE]... [-- COMMAND]",
+            help="The node's configuration files. After --, its further flags or its whole command line.",
+        ),
+    ] = None,
+    stop_all: Annotated[
+        bool, typer.Option("--stop-all", help="All nodes will stop before the first is upgraded.")
+    ] = False,
+    helm_release: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="DIR", help="The release's description, as the chart's Job mounts it."
+        ),
+    ] = None,
+    timeout: Annotated[
+        float, duration_option(least=0.1, help="Timeout for each response of the cluster.")
+    ] = 10.0,
+    output: OutputOption = Output.text,
+) -> None:
+    """Check an upgrade to this version, and print the steps that concern a node and its cluster.
+
+    Run it with the new version on each host, as the node's user and with its KVNODE_* variables, before you
+    stop the node. It changes nothing. Exits with 1 if the node would not start or clients would be locked
+    out. What it cannot decide passes, including a cluster that is down. Without --http-addr, it queries the
+    node at the port in its settings. With ACLs, give it a token with operator:read and agent:read.
+
+    Examples: kvnode operator upgrade check /etc/kvnode/kvnode.toml ·
+    kvnode operator upgrade check -- consul agent -config-dir=/etc/consul.d
+    """
+    from kvnode.cli.upgrade import checks, facts
+
+    del timeout  # ``cluster`` has it
+    if helm_release is None:
+        upgrade = facts.on_host(node or [], cluster, stops_all=stop_all)
+    else:
+        upgrade = facts.in_job(helm_release, cluster)
+    remarks = checks.check(upgrade)
+    is_blocked = any(each.kind is Kind.BLOCKER for each in remarks)
+    if output is Output.json:
+        listed = [each._asdict() for each in remarks]
+        emit_json({"passed": not is_blocked, "version": __version__, "remarks": listed})
+    else:
+        lines = [f"{each.kind.capitalize()}: {each.text}" for each in remarks]
+        emit_text("\n".join([*lines, _verdict(remarks), ""]))
+    exit_unless_zero(int(is_blocked))
+
+
+def _verdict(remarks: list[Remark]) -> str:
+    kinds = {each.kind for each in remarks}
+    if Kind.BLOCKER in kinds:
+        return f"Do not upgrade to kvnode {__version__} yet. Nothing was changed."
+    scope = ", as far as it could be checked" if Kind.UNDECIDED in kinds else ""
+    return f"Nothing blocks the upgrade to kvnode {__version__}{scope}."
 
 
 @app.command("status")
@@ -34,7 +104,7 @@ def status(
 
     Examples: kvnode operator upgrade status · kvnode operator upgrade status -o json
     """
-    found = cast(UpgradeJson, cluster.call(lambda kv: _request(kv, "/upgrade")))
+    found = _read_status(cluster)
     if output is Output.json:
         emit_json(found)
         return
@@ -70,19 +140,48 @@ def _summary(found: UpgradeJson) -> str:
 
 
 @app.command("finalize")
-def finalize(cluster: ClusterAccess, output: OutputOption = Output.text) -> None:
+def finalize(
+    cluster: ClusterAccess,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask on a terminal.")] = False,
+    output: OutputOption = Output.text,
+) -> None:
     """Finalize the upgrade, which enables the new features. Rollback is no longer possible afterwards.
 
-    Exits with 1, and changes nothing, if a member is too old or unreachable.
+    It first names what finalizing changes for this cluster, repeats the warnings of kvnode status, and asks
+    on a terminal. Exits with 1, and changes nothing, if you decline, or a member is too old or unreachable.
 
     Examples: kvnode operator upgrade finalize
     """
-    before = None
-    with suppress(BadRequest):  # finalizing then reports the error
-        before = cluster.call(lambda kv: request_object(kv, "/upgrade"))["level"]
-    level = cluster.call(lambda kv: _request(kv, "/upgrade/finalize", "POST"))["level"]
-    state = f"the cluster's feature level is {level}"
-    finish_effect(output, level != before, f"finalized the upgrade: {state}", state, level=level)
+    before = _read_status(cluster)
+    level, next_level = before["level"], before["next_level"]
+    has_old_member = any(
+        each["connected"] and each["level"] < next_level for each in before["members"]
+    )
+    if next_level > level and not has_old_member:
+        for line in _consequences(cluster, level, next_level):
+            print_message(line)
+        if not yes and sys.stdin is not None and sys.stdin.isatty() and not ask("Finalize?"):
+            fail("the upgrade was not finalized")
+    final = cluster.call(lambda kv: _request(kv, "/upgrade/finalize", "POST"))["level"]
+    state = f"the cluster's feature level is {final}"
+    finish_effect(output, final != level, f"finalized the upgrade: {state}", state, level=final)
+
+
+def _consequences(cluster: ClusterAccess, level: int, next_level: int) -> list[str]:
+    """Return the lines that describe a raise of the feature level."""
+    from kvnode.cli.upgrade.cluster_state import query_settings
+
+    settings = list(cluster.call(query_settings).values())
+    return [
+        f"Finalizing raises the feature level from {level} to {next_level}. Afterwards, only a snapshot "
+        "leads back to the previous version.",
+        *(f"Step: {text}" for text in steps_between(level, next_level, settings)),
+        *(f"Warning: {text}" for text in asyncio.run(diagnose(cluster)).warnings),
+    ]
+
+
+def _read_status(cluster: ClusterAccess) -> UpgradeJson:
+    return cast(UpgradeJson, cluster.call(lambda kv: _request(kv, "/upgrade")))
 
 
 async def _request(kv: KvnodeClient, path: str, method: str = "GET") -> dict[str, Any]:
@@ -90,5 +189,5 @@ async def _request(kv: KvnodeClient, path: str, method: str = "GET") -> dict[str
         return await request_object(kv, path, method)  # finalizing is idempotent
     except BadRequest as error:
         if error.reason == Reason.UNKNOWN_ROUTE:
-            fail("operator upgrade requires a kvnode server of 0.2.0 or newer")
+            fail("operator upgrade requires a kvnode server")
         fail(str(error))

@@ -32,7 +32,7 @@ def start_errors(running: Config, loaded: LoadedConfig, host_for_peers: str = ""
     their repair without another reload. Without ``host_for_peers``, no peer verifies the certificate.
     """
     config = loaded.config
-    errors = value_problems(loaded._replace(definitions=())) + plain_port_problems(config)
+    errors = value_problems(config) + plain_port_problems(config)
     if _security_of(config) != _security_of(running):
         errors += _file_errors(config, host_for_peers)
     if path := config.peer_secret_file:  # it may be the secret itself
@@ -47,7 +47,7 @@ def _security_of(config: Config) -> object:
 def _file_errors(config: Config, host_for_peers: str) -> list[str]:
     problems, leaf = check_files(config)
     if problems or leaf is None or not host_for_peers:
-        return problems
+        return [f"a node would not start on this host: {each}" for each in problems]
     name_error = peer_name_error(config, leaf, config.tls_server_name or host_for_peers)
     return [name_error] if name_error else []
 

@@ -1,8 +1,6 @@
 """``kvnode operator upgrade`` and the versions that ``kvnode members`` shows."""
 
 import json
-from http.server import BaseHTTPRequestHandler, HTTPServer
-from threading import Thread
 from typing import Any
 
 import pytest
@@ -11,7 +9,8 @@ from typer.testing import CliRunner
 from kvnode import __version__
 from kvnode.cli.app import app
 from kvnode.cli.commands.upgrade import _summary
-from kvnode.server.core.feature_levels import LEVEL
+from kvnode.server.core.feature_levels import LEVEL, LEVEL_FLOOR
+from tests.support.upgrade_reports import CURRENT, PREVIOUS, Routes, fake_nodes, status
 
 
 def run(address: str, *words: str) -> Any:
@@ -62,36 +61,19 @@ def test_summary_names_differing_versions_of_one_level() -> None:
     assert summary.endswith("; the members run 1.0 and 1.1")
 
 
-class _FailingNode(BaseHTTPRequestHandler):
-    """Responds like a server without the route to GET, and like a cluster with an old member to POST."""
-
-    def do_GET(self) -> None:
-        self._respond(
-            404, "Invalid URL path: if attempting to use the HTTP API, ensure the path starts"
-        )
-
-    def do_POST(self) -> None:
-        self._respond(409, "n2 runs kvnode 0.1.0")
-
-    def _respond(self, status: int, text: str) -> None:
-        self.send_response(status)
-        self.send_header("X-Kvnode-Node", "n0")
-        self.send_header("Content-Length", str(len(text)))
-        self.end_headers()
-        self.wfile.write(text.encode())
-
-    def log_message(self, *_: object) -> None:
-        pass
+def run_against(routes: Routes, word: str) -> Any:
+    with fake_nodes([routes]) as ((host,), port):
+        return CliRunner().invoke(app, ["operator", "upgrade", word, f"--http-addr={host}:{port}"])
 
 
-@pytest.mark.parametrize(
-    ("word", "expected"), [("status", "requires a kvnode server"), ("finalize", "n2 runs kvnode")]
-)
-def test_server_error_is_printed_and_exits_with_1(word: str, expected: str) -> None:
-    with HTTPServer(("127.0.0.1", 0), _FailingNode) as server:
-        Thread(target=server.serve_forever, daemon=True).start()
-        address = f"127.0.0.1:{server.server_port}"
-        found = CliRunner().invoke(app, ["operator", "upgrade", word, "--http-addr", address])
-        server.shutdown()
-    assert found.exit_code == 1
-    assert expected in found.stderr
+@pytest.mark.parametrize("word", ["status", "finalize"])
+def test_server_without_the_route_is_named(word: str) -> None:
+    result = run_against({}, word)
+    assert result.exit_code == 1
+    assert "requires a kvnode server" in result.stderr
+
+
+def test_finalize_announces_nothing_that_an_old_member_prevents() -> None:
+    refusal = {"/upgrade/finalize": (409, "kvnode-0 runs kvnode 0.10.0")}
+    result = run_against(status(LEVEL_FLOOR, PREVIOUS, CURRENT) | refusal, "finalize")
+    assert (result.exit_code, result.stderr) == (1, "kvnode: kvnode-0 runs kvnode 0.10.0\n")

@@ -85,7 +85,7 @@ def test_missing_path_is_an_error(tmp_path: Path, path: str) -> None:
 def test_bootstrap_file_of_a_pod_is_optional(tmp_path: Path) -> None:
     file = tmp_path / "bootstrap/kv-3.toml"
     flags = (DIR, "--node-name=kv-3", f"--config-file={file}")
-    assert load(flags, {}).config.bootstrap_expect == 0, "the chart's version check mounts nothing"
+    assert load(flags, {}).config.bootstrap_expect == 0, "the chart's upgrade check mounts nothing"
     file.parent.mkdir()
     assert load(flags, {}).config.bootstrap_expect == 0
     file.write_text("bootstrap_expect = 5")

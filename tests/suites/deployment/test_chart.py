@@ -59,8 +59,7 @@ def test_helm_lint_passes(helm_name: str) -> None:
 @cache
 def golden_text(helm_name: str, name: str) -> str:
     """Return the objects of a value set as YAML, without the parts that change independently of it."""
-    script = json.dumps((CHART / "files/level_check.py").read_text())  # it is in every value set
-    objects = json.loads(json.dumps(rendered(helm_name, name)).replace(script, '"level_check.py"'))
+    objects = rendered(helm_name, name)
     text = yaml.dump_all(objects, Dumper=DUMPER, width=120, sort_keys=True)
     return text.replace(__version__, "0.1.0")
 
@@ -624,8 +623,8 @@ def test_restore_job_retries_failures_but_not_skipped_records(
     assert job["metadata"]["annotations"]["helm.sh/hook-delete-policy"] == "before-hook-creation"
 
 
-def test_job_extras_reach_every_job_but_the_level_check() -> None:
-    """That Job runs by default, and before the objects that the extras may refer to are created."""
+def test_job_extras_reach_every_job_but_a_check_of_only_the_level() -> None:
+    """That check runs even if the objects that the extras refer to may not exist yet."""
     mount = {"name": "ca", "mountPath": "/ca"}
     jobs = {
         "extraEnv": [{"name": "HTTPS_PROXY", "value": "proxy:3128"}],
@@ -642,7 +641,8 @@ def test_job_extras_reach_every_job_but_the_level_check() -> None:
     }
     pods = dict(pod_specs(render("helm-4", values)))
     del pods["StatefulSet/kvnode"]
-    check = json.dumps(pods.pop("Job/kvnode-level-check"))
+    only_level = dict(pod_specs(render("helm-4", values | {"versionCheck": {"enabled": False}})))
+    check = json.dumps(only_level["Job/kvnode-upgrade-check"])
     assert not re.search('HTTPS_PROXY|envFrom|"/ca"|configMap', check)
     assert len(pods) == 10
     for owner, spec in pods.items():

@@ -375,7 +375,7 @@ def test_config_map_keeps_the_settings_for_pods_of_an_earlier_revision(
     ("chart", "live_tag", "values", "is_checked"),
     [
         ("0.9.0-dev", "build-17", {}, True),
-        ("0.7.0-dev", "2.0.0", {"versionCheck": {"enabled": False}}, True),
+        ("0.7.0-dev", "2.0.0", {}, True),
         (__version__, "0.7.0-dev", {}, True),
         (__version__, __version__, {"image": {"tag": "v0.7.0"}}, True),
         (__version__, __version__, {}, False),
@@ -384,7 +384,7 @@ def test_config_map_keeps_the_settings_for_pods_of_an_earlier_revision(
         ("0.9.0-dev", "0.9.0-dev", {"levelCheck": {"enabled": False}}, False),
     ],
 )
-def test_level_is_checked_only_if_the_pods_or_the_image_may_be_older(
+def test_level_alone_is_checked_only_if_the_pods_or_the_image_may_be_older(
     api: str,
     monkeypatch: pytest.MonkeyPatch,
     name: str,
@@ -397,9 +397,10 @@ def test_level_is_checked_only_if_the_pods_or_the_image_may_be_older(
     live = stateful("c-kvnode", 3, image=f"registry.example:5000/kvnode:{live_tag}")
     live["metadata"]["labels"]["app.kubernetes.io/version"] = chart
     monkeypatch.setitem(Handler.responses, f"{STATEFULSETS}/c-kvnode", live)
+    values = values | {"versionCheck": {"enabled": False}}
     objects = upgraded(name, api, "c", values, "--api-versions=apps/v1/StatefulSet")
     names = {o["metadata"]["name"] for o in objects}
-    assert ("c-kvnode-level-check" in names) is is_checked
+    assert ("c-kvnode-upgrade-check" in names) is is_checked
     assert {"c-kvnode-jobs", "c-kvnode-jobs-hook"} <= names
 
 

@@ -48,7 +48,7 @@ def test_a_release_of_an_older_chart_can_be_upgraded(
                 after = rendered(helm, chart, yaml.safe_dump(yaml.safe_load(values) | CHOSEN))
             assert not isinstance(after, str), (name, after)
             assert not list(breaking_changes(old.fixed[name], fixed_fields(after))), name
-            assert the(after, "Job", f"{voters(after)['metadata']['name']}-level-check")
+            assert the(after, "Job", f"{voters(after)['metadata']['name']}-upgrade-check")
 
 
 def test_previous_chart_runs_the_current_image(tmp_path: Path) -> None:

@@ -56,8 +56,9 @@ def reject_copy(
     )
 
 
-def check_copy_marker(directory: str, cleared_id: str) -> None:
-    """Reject a directory that has a marker, unless its ID is ``cleared_id``. Such a marker is deleted.
+def check_copy_marker(directory: str, cleared_id: str, *, dry_run: bool = False) -> None:
+    """Reject a directory that has a marker, unless its ID is ``cleared_id``. Such a marker is deleted,
+    except in a ``dry_run``.
 
     Raises:
         CopiedDirectory: The directory has another marker.
@@ -71,6 +72,8 @@ def check_copy_marker(directory: str, cleared_id: str) -> None:
             f"an earlier start found the node of {directory} running at {marker.original_address}, so one "
             f"of the two volumes is probably a copy of the other. {_recorded_in(marker)}"
         )
+    if dry_run:
+        return
     delete_copy_marker(OsFileSystem(), directory)
     _LOG.warning("copy_marker_cleared", marker=cleared_id, address=marker.original_address)
 

@@ -1,24 +1,30 @@
 """Runs the checks that a starting node applies after loading its settings, without starting one."""
 
+import socket
 import time
 from typing import NamedTuple
 
 from kvnode.common.tls.contexts import LeafCertificate, build
 from kvnode.common.tls.expiry import expiry_warning
-from kvnode.errors import BadRequest, SettingError
+from kvnode.errors import BadRequest, CorruptLog, SettingError
 from kvnode.server.agent.checks.placeholders import placeholders_in
 from kvnode.server.agent.checks.scripts import Scripts
 from kvnode.server.agent.settings import peer_address
+from kvnode.server.agent.startup.copy_marker import check_copy_marker
+from kvnode.server.agent.startup.stored_name import stored_record
 from kvnode.server.agent.tasks.configured_services import registration_of
 from kvnode.server.agent.tasks.security import peer_name_error, read_secrets, tls_files
 from kvnode.server.config import Config, LoadedConfig
 from kvnode.server.config.notices import ConfigNotices
 from kvnode.server.replication.discovery.retry_join import parse_retry_join
+from kvnode.server.replication.disk.files import OsFileSystem
+from kvnode.server.replication.disk.identity import read_identity, require_usable
+from kvnode.server.replication.ports import IdentityRecord
 
 
-def value_problems(loaded: LoadedConfig) -> list[str]:
-    """Return an error for each invalid address, peer secret, service and check."""
-    config, findings = loaded.config, ConfigNotices()
+def value_problems(config: Config) -> list[str]:
+    """Return an error for each invalid address and peer secret."""
+    findings = ConfigNotices()
     if config.advertise:
         with findings.collecting():
             peer_address(config)
@@ -30,7 +36,13 @@ def value_problems(loaded: LoadedConfig) -> list[str]:
             parse_retry_join([address], config.peer_port)
         except BadRequest as error:
             findings.errors.append(str(error))
-    scripts = Scripts() if config.enable_local_script_checks else None
+    return findings.errors
+
+
+def definition_problems(loaded: LoadedConfig) -> list[str]:
+    """Return an error for each invalid service and check. A node starts without those."""
+    findings = ConfigNotices()
+    scripts = Scripts() if loaded.config.enable_local_script_checks else None
     for definition in loaded.definitions:
         try:
             command = registration_of(definition, "node", scripts)
@@ -62,8 +74,38 @@ def check_files(config: Config) -> CheckedFiles:
     if config.peer_secret_file:
         with findings.collecting():
             read_secrets(config)
-    problems = [f"a node would not start on this host: {error}" for error in findings.errors]
-    return CheckedFiles(problems, leaf)
+    return CheckedFiles(findings.errors, leaf)
+
+
+def address_problems(config: Config) -> list[str]:
+    """Return an error if the node could not choose its own address on this host."""
+    findings = ConfigNotices()
+    if not config.advertise:
+        with findings.collecting():
+            peer_address(config)
+    return findings.errors
+
+
+def check_directory(config: Config) -> IdentityRecord | None:
+    """Return the identity in the data directory, if it has one. A node may be running on it.
+
+    Raises:
+        DiskFailed: The directory cannot be read.
+        MustStop: The node would exit with this error.
+    """
+    check_copy_marker(config.data_dir, config.clear_copy_marker, dry_run=True)
+    try:
+        identity = read_identity(OsFileSystem(), config.data_dir)
+    except CorruptLog:
+        if config.heal_corruption:
+            return None
+        raise
+    if identity is None:
+        return None
+    stored = stored_record(config)
+    name = stored.name if stored else config.node_name or socket.gethostname()
+    require_usable(identity, config.data_dir, name)
+    return identity.record
 
 
 def certificate_warnings(config: Config, leaf: LeafCertificate) -> list[str]:

@@ -116,8 +116,8 @@ def open_identity(
     """
     quarantine_path = ""
     identity = read_identity(fs, directory)
-    if identity is not None and identity.recovery_index:
-        raise RecoveryUnfinished(f"the disaster recovery of {directory} was interrupted")
+    if identity is not None:
+        require_usable(identity, directory, name)
     if identity is not None and identity.set_aside:
         quarantine_path = f"{directory}/set-aside-{identity.record.node_id}"
         move_data(fs, directory, quarantine_path)
@@ -126,11 +126,6 @@ def open_identity(
         _check_empty(fs, directory)
         record = IdentityRecord(NodeId(new_node_id()), name, "", "", 0)
         identity = StoredIdentity(record, log_made=False, set_aside=False)
-    elif trim(identity.record.name) != trim(name):
-        raise ForeignDirectory(
-            f"{directory} belongs to the node named {identity.record.name!r}, and this one is named "
-            f"{name!r}. Start it with that name, or give it its own data directory"
-        )
     record = identity.record
     runs = (new_run(), *record.runs)[:RUNS_KEPT]
     record = record._replace(boot=record.boot + 1, runs=runs)
@@ -139,6 +134,17 @@ def open_identity(
     identity = identity._replace(record=record, is_http_port_plain=is_http_port_plain)
     write_identity(fs, directory, identity)
     return OpenedIdentity(identity, not identity.log_made, quarantine_path)
+
+
+def require_usable(identity: StoredIdentity, directory: str, name: str) -> None:
+    """Raise ``RecoveryUnfinished`` or ``ForeignDirectory`` unless a node with this name may start."""
+    if identity.recovery_index:
+        raise RecoveryUnfinished(f"the disaster recovery of {directory} was interrupted")
+    if not identity.set_aside and trim(identity.record.name) != trim(name):
+        raise ForeignDirectory(
+            f"{directory} belongs to the node named {identity.record.name!r}, and this one is named "
+            f"{name!r}. Start it with that name, or give it its own data directory"
+        )
 
 
 def read_identity(fs: FileSystem, directory: str) -> StoredIdentity | None:

@@ -247,82 +247,6 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   annotations:
-    helm.sh/hook: pre-upgrade
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-output-log-policy: hook-failed
-    helm.sh/hook-weight: '-15'
-  labels:
-    app.kubernetes.io/component: level-check
-    app.kubernetes.io/instance: kvnode
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: kvnode
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: kvnode-0.1.0
-  name: kvnode-level-check
-  namespace: default
-spec:
-  activeDeadlineSeconds: 240
-  backoffLimit: 2
-  podFailurePolicy:
-    rules:
-    - action: FailJob
-      onExitCodes:
-        operator: In
-        values:
-        - 3
-      onPodConditions: []
-  template:
-    metadata:
-      annotations:
-        linkerd.io/inject: disabled
-      labels:
-        app.kubernetes.io/component: level-check
-        app.kubernetes.io/instance: kvnode
-        app.kubernetes.io/name: kvnode
-        sidecar.istio.io/inject: 'false'
-    spec:
-      automountServiceAccountToken: false
-      containers:
-      - command:
-        - python3
-        - -c
-        - level_check.py
-        - '{"data_dir":"/data","deployed_image":"","fullname":"kvnode","headless_services":["kvnode-headless.default.svc.cluster.local.","kvnode-read-headless.default.svc.cluster.local."],"is_ephemeral":false,"name":"kvnode","namespace":"default","port":8500,"replicas":3}'
-        env:
-        - name: CONSUL_HTTP_TOKEN
-          valueFrom:
-            secretKeyRef:
-              key: jobs
-              name: kvnode-acl
-              optional: true
-        image: kvnode:0.1.0
-        imagePullPolicy: IfNotPresent
-        name: level-check
-        resources:
-          limits:
-            memory: 512Mi
-          requests:
-            cpu: 50m
-            memory: 128Mi
-        securityContext:
-          allowPrivilegeEscalation: false
-          capabilities:
-            drop:
-            - ALL
-          readOnlyRootFilesystem: true
-      enableServiceLinks: false
-      restartPolicy: Never
-      securityContext:
-        runAsGroup: 10001
-        runAsNonRoot: true
-        runAsUser: 10001
-        seccompProfile:
-          type: RuntimeDefault
----
-apiVersion: batch/v1
-kind: Job
-metadata:
-  annotations:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
@@ -460,27 +384,36 @@ metadata:
     helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
-    helm.sh/hook-weight: '-5'
+    helm.sh/hook-weight: '-15'
   labels:
-    app.kubernetes.io/component: version-check
+    app.kubernetes.io/component: upgrade-check
     app.kubernetes.io/instance: kvnode
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
-  name: kvnode-version-check
+  name: kvnode-upgrade-check
   namespace: default
 spec:
   activeDeadlineSeconds: 240
-  backoffLimit: 0
+  backoffLimit: 2
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        operator: In
+        values:
+        - 3
+      onPodConditions: []
   template:
     metadata:
       annotations:
         kvnode/node: '{"args":["--node-name=$(POD_NAME)","--advertise=$(POD_NAME).kvnode-headless.$(POD_NAMESPACE).svc.cluster.local","--join-srv=_raft._tcp.kvnode-headless.$(POD_NAMESPACE).svc.cluster.local","--data-dir=/data","--bind=0.0.0.0","--client=0.0.0.0","--http-port=8500","--peer-port=8300","--config-file=/etc/kvnode/bootstrap/$(POD_NAME).toml","--kubernetes-statefulset=kvnode","--majority-wait-s=30","--peer-secret-file=/etc/kvnode/peer-secret/secret","--acl-enabled","--acl-default-policy=deny","--acl-protect-sessions"],"env":[{"name":"POD_NAME","value":"kvnode-0"},{"name":"POD_NAMESPACE","value":"default"},{"name":"KVNODE_CLEAR_COPY_MARKER","value":""},{"name":"KVNODE_ACL_INITIAL_MANAGEMENT","value":"00000000-0000-4000-8000-000000000001"},{"name":"CONSUL_HTTP_TOKEN","valueFrom":{"secretKeyRef":{"key":"management","name":"kvnode-acl"}}},{"name":"KVNODE_CLUSTER_HOSTS","value":"kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local"}],"hasHiddenSettings":false}'
+        kvnode/release: '{"checks_level":true,"checks_version":true,"data_dir":"/data","deployed_image":"","fullname":"kvnode","headless_services":["kvnode-headless.default.svc.cluster.local.","kvnode-read-headless.default.svc.cluster.local."],"is_ephemeral":false,"name":"kvnode","namespace":"default","port":8500,"replicas":3}'
         kvnode/settings: '{}'
         linkerd.io/inject: disabled
       labels:
-        app.kubernetes.io/component: version-check
+        app.kubernetes.io/component: upgrade-check
         app.kubernetes.io/instance: kvnode
         app.kubernetes.io/name: kvnode
         sidecar.istio.io/inject: 'false'
@@ -490,26 +423,20 @@ spec:
       - command:
         - sh
         - -c
-        - 'kvnode kubernetes check-version "$0" && exit 0
-
-          [ $? != 2 ] || echo "The image is older than the chart. Upgrade or roll back both together. No pod was changed."
-          >&2
-
-          exit 1
-
-          '
+        - "kvnode operator upgrade check --helm-release \"$0\"\ncase $? in\n  0) exit 0 ;;\n  1) ;;\n  2) echo \"The image
+          is older than the chart. Change or remove image.tag and image.digest, or use its own chart.\" ;;\n  *) exit 1 ;;\nesac\necho
+          \"No pod was changed. If Helm now reports pending-rollback, roll back to the newer revision.\"\nexit 3\n"
         - /etc/kvnode/settings
         env:
-        - name: CONSUL_HTTP_ADDR
-          value: http://kvnode:8500
         - name: CONSUL_HTTP_TOKEN
           valueFrom:
             secretKeyRef:
               key: jobs
               name: kvnode-acl
+              optional: true
         image: kvnode:0.1.0
         imagePullPolicy: IfNotPresent
-        name: version-check
+        name: upgrade-check
         resources:
           limits:
             memory: 512Mi
@@ -543,6 +470,9 @@ spec:
           - fieldRef:
               fieldPath: metadata.annotations['kvnode/settings']
             path: settings.json
+          - fieldRef:
+              fieldPath: metadata.annotations['kvnode/release']
+            path: release
         name: kvnode-checked
 ---
 apiVersion: networking.k8s.io/v1
@@ -628,11 +558,11 @@ spec:
       values:
       - acl
       - backup
-      - level-check
       - restore
       - scale
       - secrets
       - test
+      - upgrade-check
       - version-check
     matchLabels:
       app.kubernetes.io/instance: kvnode
@@ -667,11 +597,11 @@ spec:
       values:
       - acl
       - backup
-      - level-check
       - restore
       - scale
       - secrets
       - test
+      - upgrade-check
       - version-check
     matchLabels:
       app.kubernetes.io/instance: kvnode

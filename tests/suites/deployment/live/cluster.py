@@ -31,7 +31,7 @@ CONTROL = "10.99.0.1"
 IMAGE = f"docker.io/library/kvnode:{__version__}"
 PREVIOUS_CHART = released.tree(released.PREVIOUS) / "helm/kvnode"
 PREVIOUS_TAG = yaml.safe_load((PREVIOUS_CHART / "Chart.yaml").read_text())["appVersion"]
-BELOW_FLOOR_TAG = "0.7.0-dev"
+BELOW_FLOOR_TAG = "0.9.0-dev"
 """A stand-in for an older release: the previous one, limited to the feature level below the floor."""
 MODE = os.environ.get("KVNODE_TEST_KUBERNETES", "")
 SET = "kv-kvnode"
@@ -96,7 +96,11 @@ def save_images(directory: Path) -> Path:
     }
     for file, old, new in (
         ("__init__.py", PREVIOUS_TAG, BELOW_FLOOR_TAG),
-        ("feature_levels.py", "LEVEL: Final = max(RELEASES)", f"LEVEL: Final = {LEVEL_FLOOR - 1}"),
+        (
+            "server/core/feature_levels.py",
+            "LEVEL: Final = max(RELEASES)",
+            f"LEVEL: Final = {LEVEL_FLOOR - 1}",
+        ),
     ):
         path = sources[BELOW_FLOOR_TAG] / "kvnode" / file
         path.write_text(edited(path.read_text(), old, new))
@@ -114,6 +118,16 @@ def save_images(directory: Path) -> Path:
     save = ("save", "--multi-image-archive", "--output", str(archive))
     containers.podman(*save, IMAGE, *recipes, timeout_s=PATIENCE_S)
     return archive
+
+
+def previous_chart(kv: Namespace, defaults: dict[str, Any]) -> Path:
+    """Return the previous chart with other defaults, as ``--reuse-values`` keeps those of an older one."""
+    chart = shutil.copytree(PREVIOUS_CHART, kv.directory / "previous/kvnode")
+    values = yaml.safe_load((chart / "values.yaml").read_text())
+    for section, changes in defaults.items():
+        values[section] |= changes
+    (chart / "values.yaml").write_text(yaml.safe_dump(values))
+    return chart
 
 
 def blocks(text: str) -> list[str]:

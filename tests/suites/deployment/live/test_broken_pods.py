@@ -76,7 +76,7 @@ def test_production_release_stops_and_survives_too_little_memory(kv: Namespace) 
     assert kv.kvnode("kv get kept") == "yes"
 
 
-def test_version_check_rejects_a_wrong_setting_and_needs_no_quorum(kv: Namespace) -> None:
+def test_upgrade_check_rejects_a_wrong_setting_and_needs_no_quorum(kv: Namespace) -> None:
     kv.sh("helm install kv helm/kvnode --wait")
     writer = Writer(kv)
     wrong = f"{NO_WAIT} --set settings.value_bytes_max=1Gi"

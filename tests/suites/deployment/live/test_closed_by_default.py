@@ -6,17 +6,18 @@ from typing import Any
 import pytest
 
 from tests.suites.deployment.live.cluster import (
-    PREVIOUS_CHART,
     SET,
     UPGRADE,
     Namespace,
     Writer,
     edited,
     guide,
+    previous_chart,
     until,
 )
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
+OPEN = {"acl": {"enabled": False}, "peerSecret": {"generate": False}}
 CHOICES = ("acl.enabled=true", "acl.enabled=false")
 NO_PROOF = "did not prove the peer secret"
 
@@ -77,7 +78,7 @@ def argo_hook(kv: Namespace) -> str:
 def test_open_release_is_stopped_and_then_closed_by_the_manual(
     kv: Namespace, second: Namespace
 ) -> None:
-    kv.sh(f"helm install kv {PREVIOUS_CHART} --wait")
+    kv.sh(f"helm install kv {previous_chart(kv, OPEN)} --wait")
     kv.await_members(3)
     anonymous = Writer(kv)
     before = state(kv)
@@ -128,7 +129,7 @@ def test_open_release_is_stopped_and_then_closed_by_the_manual(
 
 
 def test_reinstall_on_open_volumes_is_stopped_before_any_pod(kv: Namespace) -> None:
-    kv.sh(f"helm install kv {PREVIOUS_CHART} --wait --set replicas=1")
+    kv.sh(f"helm install kv {previous_chart(kv, OPEN)} --wait --set replicas=1")
     kv.kvnode("kv put kept yes")
     kv.sh(f"helm uninstall kv --wait; kubectl wait --for=delete pod/{SET}-0 --timeout 5m")
     install = "helm install kv helm/kvnode --wait --set replicas=1"
@@ -139,15 +140,14 @@ def test_reinstall_on_open_volumes_is_stopped_before_any_pod(kv: Namespace) -> N
 
 
 def test_pods_without_their_statefulset_gain_an_optional_secret(kv: Namespace) -> None:
-    kv.sh(f"helm install kv {PREVIOUS_CHART} --wait --set replicas=1")
+    kv.sh(f"helm install kv {previous_chart(kv, OPEN)} --wait --set replicas=1")
     kv.sh(f"kubectl delete statefulset {SET} --cascade=orphan")
     kv.sh(f"{UPGRADE} --set acl.enabled=false")
     assert kv.secret(f"{SET}-peer-secret", "secret").startswith("allow-none")
 
 
 def test_kubectl_apply_stops_at_the_first_pod(kv: Namespace) -> None:
-    old = PREVIOUS_CHART.parents[1]
-    kv.sh(f"helm template kvnode {old}/helm/kvnode -n kv --no-hooks | kubectl apply -f -")
+    kv.sh(f"helm template kvnode {previous_chart(kv, OPEN)} -n kv --no-hooks | kubectl apply -f -")
     kv.await_ready("kvnode")
     kv.kvnode("kv put kept yes", "kvnode-0")
     others = [kv.get(f"pod kvnode-{n}")["metadata"]["uid"] for n in (0, 1)]

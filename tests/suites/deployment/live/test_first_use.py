@@ -6,12 +6,12 @@ import pytest
 import yaml
 
 from tests.suites.deployment.live.cluster import (
-    PREVIOUS_CHART,
     SET,
     UPGRADE,
     Namespace,
     blocks,
     guide,
+    previous_chart,
     values_in,
 )
 from tests.support.procedures import Page
@@ -96,7 +96,8 @@ def test_backup_without_acls_is_restored_only_after_a_choice(kv: Namespace) -> N
 
 
 def test_previous_release_with_acls_gets_the_token_only_on_request(kv: Namespace) -> None:
-    kv.sh(f"helm install kv {PREVIOUS_CHART} --wait --set replicas=1,acl.enabled=true")
+    chart = previous_chart(kv, {"acl": {"applicationToken": {"enabled": False}}})
+    kv.sh(f"helm install kv {chart} --wait --set replicas=1,acl.enabled=true")
     notes = kv.sh(UPGRADE)
     assert kv.sh(blocks(notes)[0]).endswith("hello")
     assert kv.app_token() == ""

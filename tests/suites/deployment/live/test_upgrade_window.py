@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from kvnode import __version__
-from kvnode.server.core.feature_levels import LEVEL_FLOOR
+from kvnode.server.core.feature_levels import LEVEL, LEVEL_FLOOR
 from tests.suites.deployment.live.cluster import (
     BELOW_FLOOR_TAG,
     PREVIOUS_CHART,
@@ -47,7 +47,7 @@ def rejection(kv: Namespace, command: str) -> str:
     output = kv.sh(command, check=False)
     assert "pre-upgrade hooks failed" in output
     assert state() == before
-    log = kv.sh(f"kubectl logs job/{SET}-level-check")
+    log = kv.sh(f"kubectl logs job/{SET}-upgrade-check")
     print(output, log)
     assert "No pod was changed" in log
     return log
@@ -80,7 +80,7 @@ def test_older_release_is_stopped_and_then_upgraded_on_its_volumes(kv: Namespace
     kv.sh(f"{INSTALL_OLD} {SECURED} --set {values}")
     kv.await_members(3, readers=1)
     writer = secured_writer(kv)
-    assert "too old for this chart" in rejection(kv, UPGRADE)
+    assert "The image is older than the chart" in rejection(kv, UPGRADE)
     reusing = UPGRADE.replace("reset-then-", "")
     follow(kv, rejection(kv, f"{reusing} {NEW_IMAGE}"))
     kv.await_members(3, readers=1)
@@ -114,29 +114,49 @@ def test_unfinalized_release_is_stopped_until_it_is_finalized(kv: Namespace) -> 
 
 
 def test_upgrade_repairs_a_release_whose_pods_do_not_start(kv: Namespace) -> None:
-    kv.sh(f"{INSTALL.removesuffix(' --wait')} --set replicas=1,image.tag=typo")
+    kv.sh(
+        f"{INSTALL.removesuffix(' --wait')} --set replicas=1,image.tag=typo,peerSecret.generate=false"
+    )
     until(lambda: "Image" in kv.sh(f"kubectl get pod {SET}-0", check=False), "the failed pull")
     kv.sh(f"{UPGRADE.removesuffix(' --wait')} {NEW_IMAGE}")
     kv.await_members(1)
 
 
-def test_check_passes_before_any_other_object_exists(kv: Namespace) -> None:
-    """Argo CD runs the hook on its first sync, before the Secrets are generated."""
-    options = f"{SECURED} --api-versions apps/v1/StatefulSet --show-only templates/level-check.yaml"
-    kv.sh(f"helm template kv helm/kvnode -n kv {options} | kubectl apply -f -")
-    assert "was not checked" in kv.job_log(f"job/{SET}-level-check")
+def argo_hook(kv: Namespace, options: str) -> tuple[bool, str]:
+    """Run the check as Argo CD renders it, without ``lookup``. Return whether it passed, and its log."""
+    only = "--api-versions apps/v1/StatefulSet --show-only templates/upgrade-check.yaml"
+    job = f"job/{SET}-upgrade-check"
+    kv.sh(f"kubectl delete --ignore-not-found --cascade=foreground {job}")
+    kv.sh(f"helm template kv helm/kvnode -n kv {options} {only} | kubectl apply -f -")
+
+    def outcome() -> set[str]:
+        conditions = kv.get(job)["status"].get("conditions", [])
+        return {each["type"] for each in conditions} & {"Complete", "Failed"}
+
+    return until(outcome, "the end of the check") == {"Complete"}, kv.sh(f"kubectl logs {job}")
+
+
+def test_check_under_argo_cd_passes_the_first_sync_and_a_sound_upgrade(kv: Namespace) -> None:
+    """The first sync runs the hook before the Secrets are generated."""
+    values = f"{SECURED} --set replicas=1"
+    has_passed, log = argo_hook(kv, values)
+    assert (has_passed, "were not checked: no node is running" in log) == (True, True), log
+    kv.sh(f"helm install kv {PREVIOUS_CHART} --wait {values}")
+    has_passed, log = argo_hook(kv, values)
+    assert (has_passed, "The cluster and its feature level" in log) == (True, False), log
+    has_passed, log = argo_hook(kv, f"{values} --set settings.heartbeat_ms=5000")
+    assert (has_passed, "--election-timeout-ms" in log) == (False, True), log
 
 
 def test_rollback_past_finalization_is_rejected(kv: Namespace) -> None:
-    values = f"replicas=1,acl.enabled=false,image.tag={BELOW_FLOOR_TAG}"
-    kv.sh(f"helm install kv helm/kvnode --wait --set {values}")
+    kv.sh(f"{INSTALL} --set replicas=1")
     writer = Writer(kv)
-    follow(kv, rejection(kv, f"{UPGRADE} {NEW_IMAGE}"))
+    kv.sh(UPGRADE)
     kv.await_members(1)
+    kv.kvnode("operator upgrade finalize")
     pod = kv.get(f"pod {SET}-0")["metadata"]["uid"]
     output = kv.sh("helm rollback kv 1", check=False)
-    assert "version-check" in output
-    assert "The image is older than the chart" in output
-    kv.sh(f"helm rollback kv 4; {UPGRADE}")
+    assert f"feature level {LEVEL} is final" in output
+    kv.sh(f"helm rollback kv 2; {UPGRADE}")
     assert kv.get(f"pod {SET}-0")["metadata"]["uid"] == pod
     writer.stop()

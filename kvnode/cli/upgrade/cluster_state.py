@@ -1,0 +1,162 @@
+"""Queries the running cluster for an upgrade check. Its nodes may run any release, or be down."""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
+
+from kvnode import __version__
+from kvnode.cli.connection import ClusterAccess, list_if_available
+from kvnode.client import KvnodeClient
+from kvnode.client.environment import DEFAULT_ADDRESS
+from kvnode.common.net.addresses import Address, listen_hosts
+from kvnode.errors import KvnodeError, PermissionDenied, Reason
+from kvnode.server.config import Config
+from kvnode.server.config.listeners import http_listeners
+from kvnode.server.core.features import RELEASES
+
+_MALFORMED: Final = (AttributeError, KeyError, TypeError, ValueError)
+_LOOPBACK_OF: Final = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}
+
+
+class Member(NamedTuple):
+    """A member as another node sees it."""
+
+    name: str
+    node_id: str = ""
+    version: str = ""
+    """Empty if the member is not connected, because it may return with any version."""
+    level: int = 0
+    """The highest feature level that it supports."""
+    is_leader: bool = False
+
+
+class ClusterState(NamedTuple):
+    """What the cluster's nodes have reported."""
+
+    level: int
+    """The leader's feature level. Without a leader it may be outdated, but is never too high."""
+    members: Sequence[Member]
+    settings: Mapping[str, Mapping[str, Any]] = {}
+    """The settings in effect, by member. They are queried only if a member runs another version."""
+    restart_obstacles: Mapping[str, str] = {}
+    """The reasons why members could not open their data again, by member."""
+
+    @property
+    def leader(self) -> Member | None:
+        """The leader, if the queried node knows one."""
+        return next((each for each in self.members if each.is_leader), None)
+
+
+class NoReport(NamedTuple):
+    """No node has reported the cluster's state."""
+
+    reason: str
+
+
+def access_to(config: Config, cluster: ClusterAccess) -> ClusterAccess:
+    """Return the connection to a node on this host, unless the operator has chosen an address."""
+    listeners = http_listeners(config)
+    if cluster.addresses != [DEFAULT_ADDRESS] or not listeners:
+        return cluster
+    listener, tls = listeners[0], cluster.tls
+    host = listen_hosts(listener.hosts)[0]
+    address = Address(_LOOPBACK_OF.get(host, host), listener.port)
+    if not listener.is_tls:
+        return replace(cluster, addresses=[f"http://{address}"])
+    tls = replace(
+        tls,
+        ca_file=tls.ca_file or config.tls_ca_file,
+        server_name=tls.server_name or config.tls_server_name,
+    )
+    if config.tls_verify_clients and not tls.cert_file:
+        tls = replace(tls, cert_file=config.tls_cert_file, key_file=config.tls_key_file)
+    return replace(cluster, addresses=[f"https://{address}"], tls=tls)
+
+
+async def query_cluster(routes: Sequence[ClusterAccess]) -> ClusterState | NoReport:
+    """Query every address of every route concurrently, and combine the reports."""
+    nodes = [replace(each, addresses=[address]) for each in routes for address in each.addresses]
+    results = await asyncio.gather(*map(_query_node, nodes))
+    reports = [
+        (result, node)
+        for result, node in zip(results, nodes, strict=True)
+        if isinstance(result, ClusterState)
+    ]
+    if not reports:
+        failures = [result for result in results if isinstance(result, NoReport)]
+        return failures[0] if failures else NoReport("no node is running")
+    # A node that is cut off knows few versions, and a node's level is never too high.
+    state, node = max(reports, key=lambda each: (each[0].level, *_completeness(each[0])))
+    if all(member.version in ("", __version__) for member in state.members):
+        return state
+    async with node.client(patient=False) as kv:
+        settings, obstacles = await asyncio.gather(query_settings(kv), _restart_obstacles(kv))
+    return state._replace(settings=settings, restart_obstacles=obstacles)
+
+
+def _completeness(state: ClusterState) -> tuple[bool, int]:
+    return state.leader is not None, sum(bool(member.version) for member in state.members)
+
+
+async def _query_node(node: ClusterAccess) -> ClusterState | NoReport:
+    try:
+        async with node.client(patient=False) as kv:
+            return await _upgrade_state(kv)
+    except PermissionDenied as error:
+        return NoReport(f"{error}; set KVNODE_HTTP_TOKEN to a token with operator:read")
+    except KvnodeError as error:
+        return NoReport(str(error))
+    except _MALFORMED:
+        return NoReport("the response is not from kvnode")
+
+
+async def _upgrade_state(kv: KvnodeClient) -> ClusterState:
+    try:
+        document = await _get(kv, "/upgrade")
+    except KvnodeError as error:
+        if error.reason == Reason.UNKNOWN_ROUTE and (members := await _first_release_members(kv)):
+            return ClusterState(0, members)
+        raise
+    members = [
+        Member(
+            str(each["name"]),
+            str(each["node_id"]),
+            str(each["version"]) if each["connected"] else "",
+            int(each["level"]),
+            bool(each["leader"]),
+        )
+        for each in document["members"]
+    ]
+    return ClusterState(int(document["level"]), members)
+
+
+async def _first_release_members(kv: KvnodeClient) -> list[Member]:
+    """Return the nodes of the only release that lacks ``/upgrade``, and that reports no version."""
+    nodes = await _get(kv, "/pods", ("format", "json"))
+    names = [str(node["name"]) for node in nodes if "version" not in node]
+    return [Member(name, version=RELEASES[0]) for name in names if name]
+
+
+async def query_settings(kv: KvnodeClient) -> dict[str, dict[str, Any]]:
+    """Return the settings of the members that report them. The token needs ``agent:read``."""
+    reports = await list_if_available(kv, "/settings") or []
+    with suppress(*_MALFORMED):
+        return {str(each["Name"]): dict(each["Settings"]) for each in reports if each["Settings"]}
+    return {}
+
+
+async def _restart_obstacles(kv: KvnodeClient) -> dict[str, str]:
+    with suppress(KvnodeError, *_MALFORMED):
+        return {
+            str(node["name"]): f"{condition['message']}. {condition['remedy']}"
+            for node in await _get(kv, "/pods", ("format", "json"))
+            for condition in node["conditions"]
+            if condition["code"] == "restart_would_fail"
+        }
+    return {}
+
+
+async def _get(kv: KvnodeClient, path: str, *query: tuple[str, str]) -> Any:
+    return (await kv.requester.request("GET", path, query, safe=True, retry=False)).json()

@@ -1,0 +1,51 @@
+"""The upgrade steps of the changelog that a node's settings can decide.
+
+To add one, append it to ``STEPS``. A change that stops a node belongs into ``agent.startup.preflight``
+instead, and one that needs more than the settings into ``checks``.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+Settings = Mapping[str, Any]
+"""A node's settings by name. Those that an earlier release has reported may lack a name."""
+
+
+class Step(NamedTuple):
+    """A change that concerns some nodes."""
+
+    level: int
+    """The feature level whose finalization causes it."""
+    concerns: Callable[[Settings], object]
+    text: str
+
+
+STEPS: Final = (
+    Step(
+        8,
+        lambda _: True,
+        "The history erases values history_keep_s after they are replaced or deleted, by default after "
+        "seven days. Raise that setting if you read or undo older values.",
+    ),
+    Step(
+        8,
+        lambda settings: settings.get("acl_enabled"),
+        "Volumes and encrypted backups hold the secrets of new tokens, and acl:write reads them. Encrypt "
+        "the volumes, and give tools that log tokens only acl:read.",
+    ),
+    Step(
+        8,
+        lambda settings: settings.get("cluster_hosts") and not settings.get("direct_clients"),
+        "At the cluster's address, a service with a port but no Address gets 400. Send an Address, or set "
+        "direct_clients if clients connect without a proxy.",
+    ),
+)
+
+
+def steps_between(level: int, next_level: int, nodes: Sequence[Settings]) -> list[str]:
+    """Return the steps of a raise of the feature level. Without the settings of any node, all may apply."""
+    return [
+        each.text
+        for each in STEPS
+        if level < each.level <= next_level and (not nodes or any(map(each.concerns, nodes)))
+    ]

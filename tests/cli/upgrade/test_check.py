@@ -1,0 +1,100 @@
+"""``kvnode operator upgrade check`` takes a node's settings as its operator has them."""
+
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from kvnode.cli.app import app
+from kvnode.server.config import interfaces
+from kvnode.server.core.feature_levels import LEVEL, LEVEL_FLOOR
+from kvnode.server.replication.disk.files import OsFileSystem
+from kvnode.server.replication.disk.identity import StoredIdentity, write_identity
+from kvnode.server.replication.ports import IdentityRecord
+from tests.support.upgrade_reports import BELOW, OLD, PREVIOUS, UNKNOWN, fake_nodes, status
+
+SOUND = status(LEVEL_FLOOR, PREVIOUS, PREVIOUS)
+
+
+def check(*words, node=SOUND):
+    with fake_nodes([node]) as ((host,), port):
+        command = ["operator", "upgrade", "check", f"--http-addr={host}:{port}", *words]
+        result = CliRunner().invoke(app, command, catch_exceptions=False)
+    return result.exit_code, result.stdout
+
+
+def data_of(directory: Path, node_id="id-0", level=LEVEL_FLOOR, **fields) -> list[str]:
+    record = IdentityRecord(node_id, "kvnode-0", "cluster", "", 1)._replace(level=level)
+    write_identity(OsFileSystem(), str(directory), StoredIdentity(record, True, False, **fields))
+    return ["--", f"--data-dir={directory}", "--node-name=kvnode-0"]
+
+
+def test_verdict_admits_that_no_settings_were_given():
+    code, output = check()
+    assert code == 0
+    assert output.startswith("Undecided: No node's settings were checked.")
+    assert output.endswith(", as far as it could be checked.\n")
+
+
+def test_flags_complete_the_files(tmp_path):
+    file = tmp_path / "kvnode.toml"
+    file.write_text("acl_enabled = true\n")
+    code, output = check(str(file))
+    assert (code, "--acl-default-policy" in output) == (1, True)
+    assert check(str(file), "--", "--acl-default-policy", "deny")[0] == 0
+
+
+@pytest.mark.parametrize(("program", "code"), [("/usr/bin/consul", 0), ("/usr/bin/kvnode", 1)])
+def test_program_in_a_command_line_selects_its_defaults(program, code):
+    """Under Consul's name the node is an agent, which needs no default policy."""
+    assert check("--", program, "agent", "--acl-enabled", "--bind=127.0.0.1")[0] == code
+
+
+def test_invalid_service_is_a_step():
+    code, output = check("--", "kvnode", "agent", '--hcl=service { port = "none" }')
+    assert (code, output.startswith("Step: The node would start")) == (0, True), output
+
+
+def test_data_that_the_node_would_reject_blocks_without_a_cluster(tmp_path):
+    assert check(*data_of(tmp_path), node=None)[0] == 0
+    assert "Nothing was changed" in check(*data_of(tmp_path, level=LEVEL + 1), node=None)[1]
+    assert "was interrupted" in check(*data_of(tmp_path, recovery_index=9), node=None)[1]
+    flags = data_of(tmp_path)
+    (tmp_path / "identity.json").write_text("{")
+    assert check(*flags, node=None)[0] == 1
+    assert check(*flags, "--heal-corruption", node=None)[0] == 0
+
+
+def test_only_this_nodes_obstacle_to_a_restart_blocks(tmp_path):
+    condition = {"code": "restart_would_fail", "message": "a restart would fail", "remedy": ""}
+    node = SOUND | {"/pods": (200, [{"name": "kvnode-0", "conditions": [condition]}])}
+    assert check(*data_of(tmp_path), node=node)[0] == 1
+    assert check(*data_of(tmp_path, "id-1"), node=node)[0] == 0
+
+
+def test_cluster_without_this_node_is_not_taken_for_its_own(tmp_path):
+    code, output = check(*data_of(tmp_path, "stranger"), node=status(BELOW, OLD))
+    assert (code, "is not a member" in output) == (0, True), output
+
+
+def test_member_that_is_down_is_named_but_may_be_repaired():
+    code, output = check(node=status(LEVEL_FLOOR, PREVIOUS, UNKNOWN))
+    assert (code, "Step: Not connected: kvnode-1." in output) == (0, True)
+
+
+def test_old_cluster_passes_only_for_a_full_stop():
+    code, output = check(node=status(BELOW, OLD))
+    assert (code, "--stop-all" in output) == (1, True)
+    code, output = check("--stop-all", node=status(BELOW, OLD))
+    assert (code, "The other steps of the releases after 0.9.0-dev" in output) == (0, True)
+
+
+@pytest.mark.parametrize(
+    ("default", "flags", "is_named"),
+    [("", [], True), ("10.1.0.1", [], False), ("", ["--advertise=10.1.0.1"], False)],
+)
+def test_address_that_changes_is_named(tmp_path, monkeypatch, default, flags, is_named):
+    monkeypatch.setattr(interfaces, "interface_addresses", lambda: {"eth0": "10.1.0.1"})
+    monkeypatch.setattr(interfaces, "source_address", lambda _: default)
+    _, output = check(*data_of(tmp_path), "--client=0.0.0.0", *flags)
+    assert ("will advertise 10.1.0.1" in output) is is_named
