@@ -278,17 +278,22 @@ def test_pages_install_upgrade_roll_back_and_replace_hosts(terminal: Terminal) -
     terminal.run("mount --bind hosts /etc/hosts")
     configure, install, create_tokens, back_up = Page("docs/operations/hosts.md").rest()
     page = Page("docs/operations/upgrades.md")
-    prepare, replace, watch = page.rest()
+    prepare, replace, watch, check = page.rest()
     ((upgrade_status, _),) = watch.commands()
+    ((upgrade_check, _),) = check.commands()
+    go_back = page.inline("sh systemd/switch-version.sh")
 
     def await_ready(name: str) -> None:
         url = f"https://{name}.example:8500/health/ready"
         terminal.repeat(f"curl --cacert ca/ca.crt -w ' %{{http_code}}' {url}", " 200$")
 
-    def roll_out(checkout: str, version: str, compiled_on: str = "") -> None:
+    def roll_out(version: str, compiled_on: str = "") -> None:
         leader = terminal.repeat("kvnode status", r"Healthy: (\w+) is the leader")[1]
         for name in sorted(hosts, key=lambda name: name == leader):
-            hosts[name].install(checkout, replace, compiled=name == compiled_on)
+            if version == release:
+                hosts[name].shell(f"cd /opt/new; {go_back}")
+            else:
+                hosts[name].install("new", replace, compiled=name == compiled_on)
             await_ready(name)
             terminal.repeat(upgrade_status, rf"(?m)^{name} +{re.escape(version)}")
 
@@ -307,11 +312,20 @@ def test_pages_install_upgrade_roll_back_and_replace_hosts(terminal: Terminal) -
             node = hosts["n1"].show("MainPID")
             failed_download = f"export PIP_FIND_LINKS=/var/tmp; cd /opt/new\n{replace.text}"
             hosts["n1"].shell(f"! ({failed_download})")
+            interpreted = replace.edited("HATCH_BUILD_HOOKS_ENABLE=true ", "").text
+            hosts["n1"].shell(f"""
+                chmod 600 /etc/kvnode/peer-secret; cd /opt/new
+                if ({interpreted}) > /tmp/log; then exit 1; fi
+                grep 'Blocker: .*peer-secret' /tmp/log; chmod 640 /etc/kvnode/peer-secret
+            """, timeout_s=900)  # fmt: skip
             assert hosts["n1"].show("MainPID") == node
 
-            roll_out("new", __version__)
-            roll_out("old", release)
-            roll_out("new", __version__, compiled_on="n2")
-            terminal.run(page.inline("kvnode operator upgrade finalize"))
+            roll_out(__version__)
+            roll_out(release)
+            roll_out(__version__, compiled_on="n2")
+            terminal.run(page.inline("kvnode operator upgrade finalize") + " --yes")
             terminal.repeat(upgrade_status, f"feature level is {max(RELEASES)}")
+            hosts["n1"].shell(f"cd /opt/new; if {go_back}; then exit 1; fi; {upgrade_check}")
+            await_ready("n1")
+            terminal.repeat(upgrade_status, rf"(?m)^n1 +{re.escape(__version__)} .* alive")
         change_hosts(terminal, hosts["n1"], install)
