@@ -140,9 +140,12 @@ async def serve() -> HttpNode:
     return await HttpNode(session_ttl_min_s=0.1).start()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def shared_server() -> Iterator[str]:
-    """The address of an HTTP server that runs in another thread."""
+    """The address of an HTTP server that runs in another thread.
+
+    It must not outlive the file, because other tests patch the store's classes and count their calls.
+    """
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever, daemon=True)
     thread.start()
