@@ -73,6 +73,7 @@ def test_plain_wheel_has_no_extension_module(checkout: Path) -> None:
     assert list(installed.rglob("*.so")) == []
 
 
+@pytest.mark.gate
 @pytest.mark.slow
 @needs_compiler
 def test_compiled_wheel_has_only_the_modules_of_its_own_build(checkout: Path) -> None:

@@ -193,14 +193,15 @@ def test_every_test_target_is_in_a_part(monkeypatch: pytest.MonkeyPatch) -> None
     everything = [*gate_parts(), *scheduled_parts()]
     assert len({each.name for each in everything}) == len(everything)
     commands = [command for each in everything for command in each.steps(1).values()]
-    targets = re.findall(r"(?m)^((?:test|check-|manual)[a-z-]*):", (ROOT / "Makefile").read_text())
+    targets = re.findall(r"(?m)^((?:test|check-|manual|tools)[a-z-]*):", (ROOT / "Makefile").read_text())
     run = {command[1] for command in commands if command[0] == "make"}
     assert run == {*targets}
 
 
-def test_gate_begins_with_the_commands_of_ci() -> None:
-    commands = [" ".join(command) for command in gate_parts()[0].steps(1).values()]
-    assert commands == re.findall(r"(?m)^make .*", (ROOT / ".ci/run").read_text())
+def test_gate_begins_with_the_targets_of_ci() -> None:
+    lines = re.findall(r"(?m)^make (?:-j \d+ )?([^#\n]+)", (ROOT / ".ci/run").read_text())
+    targets = " ".join(lines).split()
+    assert list(gate_parts()[0].steps(1).values()) == [["make", target] for target in targets]
 
 
 def test_parts_are_those_of_the_manual() -> None:
@@ -258,6 +259,9 @@ def test_timed(): ...
 def test_moved(case): ...
 @mark.parametrize("case", [1, param(2, marks=mark.gate), param(3, marks=mark.soak)])
 def test_partly_moved(case): ...
+@mark.ci_cases(2)
+@mark.parametrize("case", [param(0, marks=mark.soak), 1, 2, 3, 4])
+def test_sampled(case): ...
 """
 
 
@@ -265,12 +269,12 @@ def test_partly_moved(case): ...
 @pytest.mark.parametrize(
     ("step", "expected"),
     [
-        ("parallel", ["test_new[1]", "test_moved[1]", "test_moved[2]", "test_partly_moved[2]"]),
-        ("alone", ["test_timed"]),
+        ("parallel", "new[1] moved[1] moved[2] partly_moved[2] sampled[2] sampled[4]"),
+        ("alone", "timed"),
     ],
 )
 def test_gate_selects_its_own_cases_and_one_of_each_soak_test(
-    step: str, expected: list[str], tmp_path: Path
+    step: str, expected: str, tmp_path: Path
 ) -> None:
     (file := tmp_path / "test_examples.py").write_text(EXAMPLE_TESTS)
     (steps,) = (each.steps(1) for each in gate_parts() if each.name == "not-in-ci")
@@ -278,7 +282,7 @@ def test_gate_selects_its_own_cases_and_one_of_each_soak_test(
     output = subprocess.check_output(
         [sys.executable, *steps[step][1:], *options], cwd=ROOT, text=True
     )
-    assert re.findall(r"<Function (.+)>", output) == expected
+    assert re.findall(r"<Function test_(.+)>", output) == expected.split()
 
 
 def test_tests_of_the_guarantees_are_in_the_gate() -> None:

@@ -188,6 +188,7 @@ async def rush(node, name: str, rate: float, wait_s: float, cancels: bool) -> tu
     return turns, patient.result()
 
 
+@pytest.mark.gate
 @pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize(

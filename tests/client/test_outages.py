@@ -290,6 +290,7 @@ async def test_configuration_starts_from_its_copy_and_catches_up(
     assert "new" in copy.read_text()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("flaw", ["prefix", "cluster", "truncated", "writable"])
 async def test_foreign_or_corrupt_copy_is_not_served(
     network: Network, copy: Path, flaw: str, refusing: str

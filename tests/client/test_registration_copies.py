@@ -182,6 +182,7 @@ async def test_instance_moves_with_limited_access_to_the_catalog(nodes: Nodes, f
     assert await nodes.holders() == []
 
 
+@pytest.mark.gate
 async def test_failed_search_affects_neither_heartbeats_nor_the_deregistration(
     nodes: Nodes,
 ) -> None:
@@ -199,6 +200,7 @@ async def assert_stays_in_discovery(nodes: Nodes, node: str, duration_s: int) ->
         assert node in [each.node for each in await nodes.direct[0].instances("web")]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("watch", ["service", "lock", "session", "live_config", "election"])
 async def test_delayed_reads_neither_delay_nor_move_the_heartbeats(
@@ -230,6 +232,7 @@ async def test_delayed_removal_of_a_copy_does_not_delay_the_heartbeats(nodes: No
         assert await nodes.holders() == [SECOND]
 
 
+@pytest.mark.gate
 @pytest.mark.slow
 async def test_heartbeats_renewals_and_watches_leave_a_frozen_node(nodes: Nodes) -> None:
     client = nodes.application()

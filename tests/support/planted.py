@@ -11,14 +11,21 @@ from typing import Any
 import pytest
 
 
+def _source_of(target: Any, correct: str) -> str:
+    """Return the source of a function or property, which must contain ``correct`` once."""
+    function = getattr(target, "fget", target)
+    source = inspect.getsource(function)
+    assert source.count(correct) == 1, f"{function.__qualname__} must contain {correct!r} once"
+    return source
+
+
 def rewriting(target: Any, correct: str, wrong: str) -> Callable[[], Any]:
     """Return a patch that replaces one piece of the source of a function or property."""
 
     @contextmanager
     def patch() -> Iterator[None]:
         function = getattr(target, "fget", target)
-        source, original = inspect.getsource(function), function.__code__
-        assert source.count(correct) == 1, f"{function.__qualname__} must contain {correct!r} once"
+        source, original = _source_of(target, correct), function.__code__
         # The enclosing class lets a method call ``super()``.
         source = "class _:\n" + textwrap.indent(source.replace(correct, wrong), " ")
         code = compile(source, "<planted bug>", "exec")
@@ -39,7 +46,10 @@ def rewriting(target: Any, correct: str, wrong: str) -> Callable[[], Any]:
 def fails_with(
     function: Any, correct: str, wrong: str, error: type[Exception] = AssertionError
 ) -> Any:
-    """Run the decorated test again with a bug planted by ``rewriting``, and require that it fails."""
+    """Run the decorated test again with a bug planted by ``rewriting``, and require that it fails.
+
+    Only the release gate makes that second run. CI checks that the function still contains ``correct``.
+    """
 
     def decorate(test: Callable[..., None]) -> Any:
         @wraps(test)
@@ -49,11 +59,13 @@ def fails_with(
                     test(**fixtures)
                 print(f"detected: {failure.value!r:.200}")
             else:
+                if inspect.isfunction(getattr(function, "fget", function)):  # unless it is compiled
+                    _source_of(function, correct)
                 test(**fixtures)
 
         flag = inspect.Parameter("is_planted", inspect.Parameter.KEYWORD_ONLY)
         run.__signature__ = inspect.Signature([*inspect.signature(test).parameters.values(), flag])
-        planted = pytest.param(True, marks=[pytest.mark.interpreted, pytest.mark.slow])
+        planted = pytest.param(True, marks=[pytest.mark.interpreted, pytest.mark.gate])
         return pytest.mark.parametrize("is_planted", [False, planted], ids=["fixed", "planted"])(
             run
         )

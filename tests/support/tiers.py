@@ -22,10 +22,11 @@ def sized(name: str, regular: int, large: int) -> pytest.MarkDecorator:
 
 
 def mark_tests_outside_ci(items: list[pytest.Item]) -> None:
-    """Add the marker ``gate`` to the first case of each function that has only ``soak`` cases.
+    """Add the marker ``gate`` to the cases that the release gate runs instead of CI.
 
-    CI runs every case that has neither marker. The tests that need Kubernetes or the ecosystem are
-    collected only by their own targets.
+    These are the first case of a function that has only ``soak`` cases, and the cases beyond a function's
+    ``ci_cases``. CI runs every case that has neither marker. The tests that need Kubernetes or the
+    ecosystem are collected only by their own targets.
     """
     functions: dict[str, list[pytest.Item]] = {}
     for item in items:
@@ -33,3 +34,14 @@ def mark_tests_outside_ci(items: list[pytest.Item]) -> None:
     for cases in functions.values():
         if all(case.get_closest_marker("soak") for case in cases):
             cases[0].add_marker(pytest.mark.gate)
+        elif limit := cases[0].get_closest_marker("ci_cases"):
+            _keep_in_ci(cases, *limit.args)
+
+
+def _keep_in_ci(cases: list[pytest.Item], count: int) -> None:
+    """Keep ``count`` evenly spaced cases, starting with the first, and move the others to the gate."""
+    in_ci = [case for case in cases if not any(map(case.get_closest_marker, ("soak", "gate")))]
+    kept = {number * len(in_ci) // count for number in range(count)}
+    for number, case in enumerate(in_ci):
+        if number not in kept:
+            case.add_marker(pytest.mark.gate)

@@ -384,6 +384,7 @@ async def test_rollback_to_the_values_of_an_earlier_run_is_a_loss():
     assert states(run) == {"verification": "failed"}
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("stall_s", "thresholds", "state"),
     [(0, "p99<20ms", "passed"), (2, "p99<20ms", "failed"), (2, "p99<20ms gap<3s", "passed")],

@@ -31,6 +31,7 @@ def connection(url: str, token: str = "") -> ClusterAccess:
     return ClusterAccess(addresses=[url], timeout_s=HANG_S, tls=ClientTls(), token=token)
 
 
+@pytest.mark.gate
 async def test_members_are_summed_and_missing_ones_are_named(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -111,6 +111,7 @@ def _run_in_memory(size, line, directory, address):
     )
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     "line",
     [
@@ -136,6 +137,7 @@ def test_input_beyond_the_memory_is_rejected_by_its_limit(cluster_of_one, tmp_pa
     assert "Traceback" not in done.stderr
 
 
+@pytest.mark.gate
 def test_input_within_its_limit_but_beyond_the_memory_names_the_cause(cluster_of_one, tmp_path):
     rows = ",".join(f'{{"key":"k{n}","flags":0,"value":""}}' for n in range(10**6))
     (tmp_path / "export.json").write_text(f"[{rows}]")

@@ -197,6 +197,7 @@ def test_variable_names_the_key_file_unless_the_option_does(
     assert run("snapshot", "inspect", "--identity", key.file, str(file)).exit_code == 0
 
 
+@pytest.mark.gate
 def test_export_does_not_hold_the_keys_in_memory(file: Path, key: KeyFile, tmp_path: Path) -> None:
     items = [Item(f"app/{number:03}", bytes(100_000), 0) for number in range(200)]
     state = archives.state([archives.key(item.key.encode(), item.value) for item in items])

@@ -94,5 +94,6 @@ def test_nested_toml_arrays_count_as_values() -> None:
         read(text.encode(), "a.toml")
 
 
+@pytest.mark.gate
 def test_toml_float_counts_as_one_value() -> None:
     assert len(parse_toml("a = [" + "1.5," * 260_000 + "]")["a"]) == 260_000

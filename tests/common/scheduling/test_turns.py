@@ -47,6 +47,7 @@ def test_oldest_items_get_as_many_places_as_the_preceding_group_used() -> None:
     assert drained(queue) == "a1 a2, b1, a3, c1 c2, a4 a5, d1, a6"
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("size", [1, 5, TURN_MAX])
 @pytest.mark.parametrize(("connections", "expected"), [(200, 0.2), (800, 0.5), (7200, 0.5)])
 def test_large_group_gets_its_share_of_the_items_up_to_a_half(

@@ -71,6 +71,7 @@ with tuned_allocator():
 """
 
 
+@pytest.mark.gate
 def test_peers_retain_little_after_a_large_frame(files):
     assert measure_in_process(CATCH_UP, files.cert, files.key, files.ca) < 3000, "KiB"
 

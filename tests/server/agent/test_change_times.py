@@ -59,6 +59,7 @@ async def test_partitioned_node_withholds_imprecise_times() -> None:
     assert node.times.find(missed) is not None  # ten minutes of uncertainty are now acceptable
 
 
+@pytest.mark.gate
 @pytest.mark.slow
 async def test_old_samples_are_thinned(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(change_times, "MARKS_MAX", 800)

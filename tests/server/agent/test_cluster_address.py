@@ -99,6 +99,7 @@ async def test_stale_copies_of_an_id_are_dropped(old, current):
     assert await old.lb(0).instances() == await old.lb(0).instances("?passing") == [WEB]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("ending", ["register", "deregister"])
 async def test_distinct_instances_with_one_id_stay_until_it_is_used_again(old, ending):
     for number in range(3):

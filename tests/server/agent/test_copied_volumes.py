@@ -134,6 +134,7 @@ async def check_unharmed(cluster: Cluster, originals: list[Node]) -> None:
         assert not node.events("identity_conflict_seen", "node_must_stop")
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     "release", [None, pytest.param(released.PREVIOUS, marks=pytest.mark.integration)]
 )
@@ -161,6 +162,7 @@ async def test_copies_of_all_volumes_exit_and_the_originals_keep_serving(
         assert cluster.events("copy_seen")
 
 
+@pytest.mark.gate
 async def test_copy_finds_an_original_that_has_moved_and_does_not_replace_it_later(
     tmp_path: Path,
 ) -> None:
@@ -220,6 +222,7 @@ def test_member_tells_a_paused_process_from_one_that_has_gone() -> None:
     assert state() == (False, False)
 
 
+@pytest.mark.gate
 async def test_copy_whose_network_comes_up_late_exits(tmp_path: Path) -> None:
     originals = cluster_nodes(tmp_path, 2)
     for node in originals:
@@ -240,6 +243,7 @@ async def test_copy_whose_network_comes_up_late_exits(tmp_path: Path) -> None:
         await check_unharmed(cluster, originals)
 
 
+@pytest.mark.gate
 async def test_copy_that_a_member_rejects_as_rolled_back_is_called_a_copy_and_does_not_heal(
     tmp_path: Path,
 ) -> None:
@@ -389,6 +393,7 @@ async def test_rejected_volume_starts_once_its_marker_is_deleted_or_as_a_new_nod
         await check_unharmed(cluster, [member, moved])
 
 
+@pytest.mark.gate
 async def test_older_process_does_not_keep_an_admitted_successor_from_restarting(
     tmp_path: Path,
 ) -> None:
@@ -422,6 +427,7 @@ async def test_older_process_does_not_keep_an_admitted_successor_from_restarting
         await check_unharmed(cluster, [successor])
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["stops", "pauses"])
 async def test_copy_that_has_seen_its_original_stays_out_when_that_fails(
     tmp_path: Path, fault: signal.Signals
@@ -451,6 +457,7 @@ async def test_copy_that_has_seen_its_original_stays_out_when_that_fails(
         assert await cluster.get(lagging, "k") == "acknowledged"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("takes_address", [False, True])
 async def test_rejected_copy_that_is_restarted_during_an_outage_stays_out(
     tmp_path: Path, takes_address: bool
@@ -503,6 +510,7 @@ def set_variable(node: Node, marker_id: str) -> None:
     node.environment = node.environment | {name: marker_id}
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("step", [delete_marker, annotate_pod, set_variable])
 async def test_successor_whose_predecessor_still_ran_starts_after_the_step_of_the_operator(
     tmp_path: Path, step
@@ -534,6 +542,7 @@ async def test_successor_whose_predecessor_still_ran_starts_after_the_step_of_th
         await check_unharmed(cluster, [member, successor])
 
 
+@pytest.mark.gate
 async def test_successor_in_a_shared_directory_is_marked_while_its_predecessor_runs(
     tmp_path: Path,
 ) -> None:
@@ -555,6 +564,7 @@ async def test_successor_in_a_shared_directory_is_marked_while_its_predecessor_r
         assert successor.events("copy_marker_cleared")
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("corrupt", ["raft/base", "identity.json"])
 @pytest.mark.parametrize("reaches_original", [True, False])
 async def test_corrupt_copy_does_not_heal_but_its_corrupt_original_does(

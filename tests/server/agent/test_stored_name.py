@@ -26,6 +26,7 @@ def boot_of(node: Node) -> int:
     return int(json.loads((node.data / "identity.json").read_text())["identity"]["boot"])
 
 
+@pytest.mark.gate
 async def test_stored_name_is_taken_once_its_member_has_stopped(tmp_path: Path) -> None:
     async with running(cluster_nodes(tmp_path, 2)) as cluster:
         original = cluster.nodes[1]
@@ -58,6 +59,7 @@ async def test_stored_name_is_taken_once_its_member_has_stopped(tmp_path: Path) 
         assert "belongs to the node named" in moved.events("node_cannot_start")[-1]["error"]
 
 
+@pytest.mark.gate
 async def test_healed_node_keeps_the_stored_name(tmp_path: Path) -> None:
     """Healing quarantines the identity. Under its host name, the node would not replace its old member."""
     async with running(cluster_nodes(tmp_path, flags=["--heal-corruption"])) as cluster:

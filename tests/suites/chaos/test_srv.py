@@ -56,6 +56,7 @@ async def test_nodes_that_know_only_the_services_name_form_one_cluster(
                 await cluster.until(partial(addresses_are_current, cluster), "current addresses")
 
 
+@pytest.mark.gate
 async def test_one_certificate_serves_https_and_all_peers(tmp_path: Path) -> None:
     """As in a StatefulSet: a wildcard certificate, SRV discovery, and all addresses changing."""
     ports = free_ports(2)

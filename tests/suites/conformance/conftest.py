@@ -21,7 +21,8 @@ __all__ = ["consul", "consul_settings"]
 
 IN_PROCESS = ["fast", pytest.param("aiohttp", marks=pytest.mark.integration)]
 """A leader with each of the HTTP servers. The fast path delegates some requests to aiohttp."""
-FOLLOWER = pytest.param("follower", marks=pytest.mark.slow)
+FOLLOWER_IN_CI = {"test_blocking", "test_consistency", "test_error_codes", "test_idempotency"}
+"""The files about forwarding itself. Only the release gate repeats the others on a follower."""
 PROCESSES = [
     pytest.param(name, marks=[pytest.mark.soak, pytest.mark.real_time])
     for name in ("leader-process", "follower-process")
@@ -32,12 +33,14 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Choose the targets. A test that uses the ``replica`` fixture needs an in-process leader."""
     if "place" not in metafunc.fixturenames:
         return
+    is_in_ci = metafunc.definition.path.stem in FOLLOWER_IN_CI
+    follower = pytest.param("follower", marks=pytest.mark.slow if is_in_ci else pytest.mark.gate)
     if "replica" in metafunc.fixturenames:
         places = IN_PROCESS
     elif "virtual_only" in metafunc.fixturenames:
-        places = [*IN_PROCESS, FOLLOWER]
+        places = [*IN_PROCESS, follower]
     else:
-        places = [*IN_PROCESS, FOLLOWER, *PROCESSES]
+        places = [*IN_PROCESS, follower, *PROCESSES]
     metafunc.parametrize("place", places, indirect=True)
 
 

@@ -222,6 +222,7 @@ def open_with_corrupt_keys(crashed: Path, folder: Path, heard: list[CorruptLog])
     raise AssertionError("no key was corrupted")
 
 
+@pytest.mark.gate
 @pytest.mark.slow
 def test_corruption_found_by_any_reader_is_reported_to_the_node(
     crashed: Path, tmp_path: Path

@@ -20,6 +20,7 @@ async def servers(virtual_time):
         yield cluster
 
 
+@pytest.mark.ci_cases(1)
 @on_each_role
 @pytest.mark.parametrize("fault", ["hangs", "refuses"])
 async def test_short_loss_of_network_ends_no_session(sick, fault):

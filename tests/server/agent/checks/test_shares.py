@@ -19,6 +19,7 @@ async def servers(virtual_time):
         yield cluster
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("fault", ["full", "hung", "slow"])
 @pytest.mark.parametrize("sick", [0, 2], ids=["leader", "follower"])
 async def test_share_of_a_server_with_a_faulty_disk_moves(sick, fault):

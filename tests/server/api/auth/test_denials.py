@@ -141,6 +141,7 @@ async def test_token_is_listed_until_its_rules_cover_what_it_used(site):
     assert await site.lacking() == {}
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "path", ["kv/app/a?", "kv/app/?recurse&", "health/service/web?", "catalog/nodes?"]
 )

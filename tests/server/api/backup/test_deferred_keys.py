@@ -49,6 +49,7 @@ def expected_rows() -> list[tuple[bytes, bytes]]:
     return list(store.engine.scan(b"", None))
 
 
+@pytest.mark.gate
 def test_next_start_completes_a_move_that_was_interrupted_at_any_step(tmp_path: Path) -> None:
     old, new = switched(tmp_path / "state")
     crashes: list[Path] = []

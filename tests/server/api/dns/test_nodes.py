@@ -45,6 +45,7 @@ def forwarder(port: int, to: int) -> Iterator[None]:
         process.wait()
 
 
+@pytest.mark.gate
 @pytest.mark.slow
 async def test_service_discovery_while_nodes_and_checks_fail(tmp_path: Path) -> None:
     port, watched = free_ports(2)

@@ -311,6 +311,7 @@ async def test_every_blocking_route_has_targets(start: Start) -> None:
     assert {route.path for route in node.server.router.routes if is_blocking(route)} == set(NAMES)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("has_acls", "seed"),
     [

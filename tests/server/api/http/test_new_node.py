@@ -55,6 +55,7 @@ async def stale_read(start, machine):
     return await node.request("GET", "/v1/kv/k?stale&raw")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("acls", [False, True])
 async def test_no_route_serves_the_store_before_the_node_has_joined(start, cluster, acls) -> None:
     for machine in cluster.machines[:3]:

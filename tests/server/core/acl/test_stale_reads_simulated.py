@@ -121,6 +121,7 @@ def play(seed: int) -> tuple[int, int]:
     return late, rejected
 
 
+@pytest.mark.gate
 @pytest.mark.slow
 def test_deleted_token_is_not_accepted_longer_than_documented(
     monkeypatch: pytest.MonkeyPatch,

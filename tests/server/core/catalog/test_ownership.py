@@ -197,6 +197,7 @@ async def test_alias_follows_a_service_of_the_cluster(servers):
 # -- probes ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("lost", [0, 2], ids=["leader", "follower"])
 async def test_probes_are_spread_and_only_those_of_a_lost_server_move(servers, probes, lost):
     for number in range(30):

@@ -94,6 +94,7 @@ def verify(store, states, seen):
             assert (record is None) == (revision.pair is None), (key, revision)
 
 
+@pytest.mark.ci_cases(1)
 @sized("seeds", 6, 300)
 @pytest.mark.parametrize("level", [4, 5, 6])
 def test_past_is_exact_or_missing(monkeypatch, seeds, level):

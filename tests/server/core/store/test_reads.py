@@ -132,6 +132,7 @@ def test_large_subtree_is_skipped_without_being_read() -> None:
 small = st.binary(max_size=4).map(lambda b: bytes(b"ab/\xff"[x % 4] for x in b))
 
 
+@pytest.mark.gate
 @pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(

@@ -48,6 +48,7 @@ def test_spilling_does_not_affect_the_outcome(seed: int, monkeypatch: pytest.Mon
     assert not check(store)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "end",
     [

@@ -56,6 +56,7 @@ def lock_with_check(cluster: SimulatedCluster) -> None:
     write(cluster, create(A, 0, node="app", node_checks=("c",)), KvLock(b"pay/leader", b"", A))
 
 
+@pytest.mark.gate
 def test_outage_is_logged_once_and_not_again_after_a_restart(cluster: SimulatedCluster) -> None:
     timed = CHECK._replace(definition=CheckDefinition(ttl_ns=5 * SECOND, deregister_ns=SECOND))
     write(cluster, registration(timed), update("passing"))
@@ -144,6 +145,7 @@ def test_maintenance_mode_is_logged(cluster: SimulatedCluster) -> None:
     ]
 
 
+@pytest.mark.gate
 def test_flapping_check_is_summarized_with_its_latest_status(cluster: SimulatedCluster) -> None:
     write(cluster, registration(CHECK._replace(check_id="quiet")))
     write(cluster, *[update("critical"), update("passing")] * SUBJECT_LINES_MAX, update("warning"))

@@ -56,6 +56,7 @@ def test_followers_that_cannot_reach_each_other_are_a_problem_until_they_can() -
     assert not diagnose(cluster, cluster.machines[0]).problems
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("links", "tolerance"), [(["12"], 1), (["12", "13"], 1), (["12", "34"], 0), (["01"], 1)]
 )

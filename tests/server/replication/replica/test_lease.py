@@ -1,5 +1,7 @@
 """With ``read_mode = lease``, the leader serves reads locally while its lease is valid (decision 0003)."""
 
+import pytest
+
 from kvnode.errors import DiskFailed
 from kvnode.server.core.raft.messages import Lease
 from kvnode.server.replication.replica.facade import Consistency
@@ -93,6 +95,7 @@ def test_promise_is_durable_before_it_is_given() -> None:
     assert found.world.now - began > PROMISED_S
 
 
+@pytest.mark.gate
 def test_no_promise_while_an_older_version_could_still_open_the_data() -> None:
     """That version would ignore the promise and vote. The leader may learn of the new level first."""
     found = SimulatedCluster(3, finalize_after_s=0)

@@ -43,6 +43,7 @@ class Reading:
         return rejected
 
 
+@pytest.mark.gate
 @fails_with(LongReads._cancel, "tracked.read.cancel(reason)", "pass")
 def test_stalled_read_is_cancelled_before_a_write_is_rejected() -> None:
     reading = Reading(2 * RESERVE)
@@ -127,6 +128,7 @@ def test_read_is_unpinned_while_the_engine_waits_for_space(monkeypatch) -> None:
     assert (reading.read.is_unpinned, reading.read.is_open) == (True, True)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("overwritten", "may_cancel", "survives"), [(2, True, False), (0, True, True), (2, False, True)]

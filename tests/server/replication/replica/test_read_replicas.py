@@ -26,6 +26,7 @@ def start(**settings: float) -> tuple[SimulatedCluster, Machine, Machine]:
     return cluster, leader, reader
 
 
+@pytest.mark.gate
 def test_read_replica_is_never_promoted() -> None:
     cluster, leader, _ = start()
     cluster.run(60.0)
@@ -37,6 +38,7 @@ def test_read_replica_is_never_promoted() -> None:
     assert (row.voter, row.read_replica) == (False, True)
 
 
+@pytest.mark.gate
 def test_read_replicas_do_not_connect_to_each_other() -> None:
     """Only the servers connect to them, so the number of connections grows linearly."""
     cluster, leader, reader = start()

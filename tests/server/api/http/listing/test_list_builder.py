@@ -173,6 +173,7 @@ async def test_failed_list_releases_its_slot(monkeypatch: pytest.MonkeyPatch) ->
     assert (await build(lists, store, ALL)).count == KEYS
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("pretty", [False, True])
 @pytest.mark.parametrize("entries", [False, True])

@@ -47,6 +47,7 @@ async def write_keys(node: server.HttpNode) -> None:
         await asyncio.sleep(0)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("path", "change"),
     [

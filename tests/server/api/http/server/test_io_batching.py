@@ -368,6 +368,7 @@ async def node_and_request(request: pytest.FixtureRequest, start: Start) -> tupl
     return node, f"GET {line}\r\nHost: h\r\n\r\n".encode()
 
 
+@pytest.mark.ci_cases(1)
 async def test_request_burst_is_served_across_iterations_and_probes_go_first(
     node_and_request: tuple[HttpNode, bytes],
 ) -> None:

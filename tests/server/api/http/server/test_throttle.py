@@ -64,6 +64,7 @@ def transaction(*verbs_and_keys: str, session: str) -> bytes:
     ).encode()
 
 
+@pytest.mark.ci_cases(1)
 async def test_requests_are_served_in_order_at_the_rate(node: HttpNode) -> None:
     await node.request_json("PUT", f"/limits/{LOCAL}?rate=0.05")
     time = asyncio.get_running_loop().time

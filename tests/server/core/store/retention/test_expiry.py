@@ -79,6 +79,7 @@ def leader():
     return ExpiringLeader(MemoryEngine())
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("change", [KvSet(b"a", b"new"), KvDelete(b"a"), KvDeleteTree(b"a")])
 def test_value_expires_a_week_after_it_was_replaced(leader, change, restarts):

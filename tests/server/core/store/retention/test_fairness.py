@@ -68,6 +68,7 @@ def complete_after(leader, prefix):
     return WriteLog(leader.store.past()).complete_after(prefix, methodcaller("overlaps", prefix))
 
 
+@pytest.mark.ci_cases(2)
 @sized("limit", 1000, 30_000)
 @pytest.mark.parametrize("queue", QUEUES)
 def test_flood_of_jobs_costs_other_subtrees_nothing(engine, queue, limit):
@@ -93,6 +94,7 @@ def test_flood_of_jobs_costs_other_subtrees_nothing(engine, queue, limit):
     assert complete_after(leader, b"") > edits[0][1], "the log admits that it lacks jobs"
 
 
+@pytest.mark.gate
 @sized("limit", 4000, 100_000)
 @pytest.mark.parametrize("name", [b"config/key-%05d", b"config/app-%05d/url"])
 @pytest.mark.parametrize(
@@ -116,6 +118,7 @@ def test_edits_after_a_large_import_outlast_a_queue(engine, name, queue, pause_s
     assert leader.store.as_of(name % 0, edits[0] - 1).value == b"v"
 
 
+@pytest.mark.ci_cases(1)
 @sized("limit", 2000, 100_000)
 @pytest.mark.parametrize("pause_s", [0.0001, 1], ids=["flood", "slow queue"])
 def test_folder_keeps_its_history_among_the_folders_of_jobs(engine, pause_s, limit):
@@ -138,12 +141,14 @@ def test_queue_without_a_gap_gives_way_before_a_quiet_key_that_has_one(engine):
     assert list(map(leader.has, edits)) == [False] * 10 + [True] * 10
 
 
+@pytest.mark.gate
 def test_many_floods_share_one_allowance(engine):
     leader = Leader(engine, history_entries_max=8000)
     leader.write_all(jobs("{id[0]}/{id}", range(9000)))
     assert 0 < leader.store.past().retention.rows[CHURN] < 1000
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("size", [300, 1000])
 def test_complete_history_outlasts_smaller_queues_that_have_gaps(engine, size):
     leader = Leader(engine, history_entries_max=2000)
@@ -153,6 +158,7 @@ def test_complete_history_outlasts_smaller_queues_that_have_gaps(engine, size):
     assert all(map(leader.has, edits))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("level", "is_covered"), [(5, True), (6, False)])
 def test_gap_of_merged_folders_spares_their_siblings_from_level_6(engine, level, is_covered):
     leader = Leader(engine, level=level)
@@ -162,6 +168,7 @@ def test_gap_of_merged_folders_spares_their_siblings_from_level_6(engine, level,
     assert (complete_after(leader, b"shop/config/db/") > 0) == is_covered
 
 
+@pytest.mark.gate
 @sized("teams", 4, 50)
 def test_every_edit_outlasts_a_week_of_churn(engine, teams):
     """The full size has the default limits and a million jobs."""
@@ -223,6 +230,7 @@ def _election(folder, index):
     yield SessionDestroy(session)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("keys", [100, 500])
 def test_large_delete_outlasts_many_smaller_queues(engine, keys):
     leader = Leader(engine, history_entries_max=1000)

@@ -49,6 +49,7 @@ def test_busy_keys_do_not_displace_the_revisions_of_a_quiet_one(leader):
     assert leader.store.changes(Position(leader.store.history_floor(), None)).found
 
 
+@pytest.mark.gate
 def test_key_that_changes_every_two_hours_keeps_every_revision(leader):
     for number in range(16):
         leader.write(KvSet(b"report", b"%d" % number), 2 * HOUR)
@@ -91,6 +92,7 @@ def test_second_large_delete_is_retained_soon_after_the_first(leader):
         assert leader.has(deleted)
 
 
+@pytest.mark.gate
 def test_delete_outlasts_random_writes_to_many_keys(leader):
     """A key is written only a few times within the window, so some of them look quiet."""
     rng = random.Random(1)
@@ -101,6 +103,7 @@ def test_delete_outlasts_random_writes_to_many_keys(leader):
     assert leader.has(deleted)
 
 
+@pytest.mark.gate
 def test_value_that_lived_for_a_day_outlasts_newer_brief_ones(leader):
     leader.write(KvSet(b"old", b"precious"))
     replaced = leader.write(KvSet(b"old", b"wrong"), 2 * DAY)
@@ -113,6 +116,7 @@ def test_value_that_lived_for_a_day_outlasts_newer_brief_ones(leader):
     assert [leader.has(index) for index in deletions] == [False, False, True, True]
 
 
+@pytest.mark.gate
 def test_retained_changes_are_dropped_after_a_week(leader):
     leader.fill(b"shop/", 3)
     deleted = leader.write(KvDeleteTree(b"shop/"))
@@ -123,6 +127,7 @@ def test_retained_changes_are_dropped_after_a_week(leader):
     assert leader.values(b"shop/0001") == []
 
 
+@pytest.mark.gate
 @fails_with(HistoryTrimmer._age_test, " and known.can_read(time_us)", "")
 def test_stamps_of_a_clock_that_was_behind_evict_nothing(leader):
     leader.fill(b"shop/", 3)

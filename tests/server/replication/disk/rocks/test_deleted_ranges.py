@@ -36,6 +36,7 @@ def test_queue_scan_starts_where_the_last_one_found_a_row(engine: RocksEngine) -
         assert engine._deleted_ranges.skip(b"kq/") == keys[at]
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("seed", range(10))
 def test_scans_find_rows_from_every_write_path(engine: RocksEngine, seed: int) -> None:
     rng, held = Random(seed), {}

@@ -238,6 +238,7 @@ def test_emptied_generation_is_rejected(tmp_path: Path) -> None:
     open_error(tmp_path)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("pattern", ["*.sst", "MANIFEST-*", "CURRENT"])
 def test_missing_file_is_rejected(tmp_path: Path, pattern: str) -> None:
     """RC-73."""
@@ -722,6 +723,7 @@ def sweep(engine: RocksEngine, free: int) -> bool:
     return following is None
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("replacement", [None, b"short"])
 def test_reclaim_needs_less_space_than_the_remaining_rows(
     tmp_path: Path, replacement: bytes | None

@@ -38,6 +38,7 @@ def erasing(engine: RocksEngine) -> Erasure:
     return engine.erasing(RANGES, lambda: 1 << 30)
 
 
+@pytest.mark.ci_cases(1)
 def test_erasure_waits_for_space_but_needs_far_less_than_a_copy(engine: RocksEngine) -> None:
     engine.compact(b"k", b"l")
     engine.write([(b"k300", b"new")])
@@ -51,6 +52,7 @@ def test_erasure_waits_for_space_but_needs_far_less_than_a_copy(engine: RocksEng
     assert len(list(engine.scan(b"k", b"l"))) == 700
 
 
+@pytest.mark.gate
 def test_large_writes_between_the_steps_do_not_preserve_the_value(engine: RocksEngine) -> None:
     engine.write([(b"k300", None)])
     for number, obstacle in enumerate(erasing(engine)):
@@ -84,6 +86,7 @@ def test_erasure_waits_for_a_later_reader_that_retains_the_old_file(engine: Rock
     assert not has_secret(engine)
 
 
+@pytest.mark.gate
 def test_erasure_does_not_skip_a_slice_that_lacks_space(engine: RocksEngine) -> None:
     engine.compact(b"k", b"l")
     engine.write([(b"k300", b"new")])
@@ -98,6 +101,7 @@ def test_erasure_does_not_skip_a_slice_that_lacks_space(engine: RocksEngine) -> 
     assert not has_secret(engine)
 
 
+@pytest.mark.ci_cases(1)
 def test_erasure_waits_for_a_scan_that_retains_a_replaced_file(engine: RocksEngine) -> None:
     engine.compact(b"k", b"l")
     engine.write([(b"k300", b"new")])

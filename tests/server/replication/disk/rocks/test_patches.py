@@ -71,6 +71,7 @@ def store(tmp_path: Path) -> Iterator[Store]:
         yield opened
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("spill_bytes", [100_000, 1 << 30], ids=["spilled", "in memory"])
 def test_crash_at_any_job_leaves_the_old_or_the_new_rows(
     store: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, spill_bytes: int
@@ -140,6 +141,7 @@ def test_merge_waits_for_space(store: Store, monkeypatch: pytest.MonkeyPatch) ->
     assert rows(store) == rows_after(*locks(30), END)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", names("patched"))
 def test_patches_of_a_release_are_read_and_merged(name: str, tmp_path: Path) -> None:
     """The release stopped right after it had ended a session that held 90 keys with this value."""
@@ -209,6 +211,7 @@ def test_scan_reports_a_patch_without_its_row_only_within_its_range(
                 list(engine.scan(*bounds, reverse=reverse))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "use",
     [
@@ -238,6 +241,7 @@ def test_row_that_is_too_short_for_its_patch_is_reported_once(
     assert reported == [raised.value]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.interpreted
 @pytest.mark.parametrize(("retained_buffers", "must_wait"), [(0, True), (20, False)])
 def test_merge_leaves_the_space_to_compact_level_0(

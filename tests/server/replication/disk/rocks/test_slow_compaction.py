@@ -47,6 +47,7 @@ def limit_volume(monkeypatch, free):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free()))
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("spare_buffers", "must_wait"), [(22, True), (40, True), (120, False)])
 def test_level_0_never_outgrows_the_free_space(engine, monkeypatch, spare_buffers, must_wait):
     def free():
@@ -112,6 +113,7 @@ def test_batches_wait_only_until_level_0_fits_again(engine, monkeypatch):
     assert engine.is_settled
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("spare_buffers", "must_wait"), [(40, True), (120, False)])
 def test_batches_wait_for_a_reader_only_before_level_0_outgrows_the_space(
     engine, monkeypatch, spare_buffers, must_wait

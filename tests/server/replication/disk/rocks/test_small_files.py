@@ -45,6 +45,7 @@ def aged(engine):
     return engine
 
 
+@pytest.mark.gate
 def test_merge_removes_the_files_that_growth_has_left(aged):
     before, rows = files(aged), list(aged.scan(b"", None))
     aged.plan_file_merge(AMPLE)()
@@ -58,12 +59,14 @@ def test_full_files_are_not_merged(engine):
     assert engine.plan_file_merge(AMPLE) is None
 
 
+@pytest.mark.gate
 def test_merge_without_space_does_nothing(aged):
     before = files(aged)
     aged.plan_file_merge(1000)()
     assert files(aged) == before
 
 
+@pytest.mark.gate
 def test_merge_waits_while_a_long_read_retains_replaced_files(aged):
     with closing(aged.snapshot()) as snapshot, closing(snapshot.scan(b"", None)) as rows:
         next(rows)
@@ -76,6 +79,7 @@ def test_merge_waits_while_a_long_read_retains_replaced_files(aged):
     assert len(files(aged)) < len(before)
 
 
+@pytest.mark.gate
 def test_restore_may_close_the_engine_before_the_merge(aged):
     job = aged.plan_file_merge(AMPLE)
     aged.close()
@@ -83,6 +87,7 @@ def test_restore_may_close_the_engine_before_the_merge(aged):
     assert aged.plan_file_merge(AMPLE) is None
 
 
+@pytest.mark.gate
 def test_manifest_does_not_grow_with_the_number_of_flushes(tmp_path):
     buffer = 256 * 1024
     key = b"k" * 8000  # the manifest records the first and the last key of each file

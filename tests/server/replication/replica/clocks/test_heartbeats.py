@@ -79,6 +79,7 @@ def hang_disks(cluster: SimulatedCluster) -> None:
         machine.is_disk_hung = True
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("owner", ["n0", CLUSTER_NODE])
 @pytest.mark.parametrize(("count", "through"), [(1, 0), (3, 0), (3, 1), (5, 1)])
 def test_heartbeats_keep_a_check_passing_without_entries(

@@ -54,6 +54,7 @@ def stop_all(cluster, seconds):
     return cluster.world.now
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("age_s", [0, 2], ids=["before the clocks are compared", "later"])
 @pytest.mark.parametrize("error_s", [0, -7200, -4, 4, 7200])
 @pytest.mark.parametrize("wrong", [0, 1])
@@ -77,6 +78,7 @@ def test_crash_of_the_leader_gives_no_grace():
     assert deadline <= expiry(cluster) <= deadline + LATE_S
 
 
+@pytest.mark.gate
 @fails_with(WallClock.confirms, " and time >= self._latest() - ERROR_MAX_S", "")
 def test_slow_clock_of_two_does_not_shorten_the_ttl_when_the_third_returns():
     cluster = started(errors=[-7200])
@@ -137,6 +139,7 @@ def test_new_leader_does_not_confirm_by_readings_from_before_it_was_frozen():
     assert deadline <= expiry(cluster) <= deadline + 2 * LATE_S
 
 
+@pytest.mark.ci_cases(1)
 @fails_with(WallClock._check_stamps, "> age_s + ERROR_MAX_S", "> math.inf")
 @pytest.mark.parametrize("is_corrected", [False, True])
 def test_frozen_leader_that_nobody_could_replace_corrects_its_countdowns(is_corrected):
@@ -167,6 +170,7 @@ def test_only_the_stamps_between_two_readings_are_doubted(frozen_s):
     assert clock.known().can_read(clock.countdown_start_us())
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("followed_s", [1, 12])
 def test_frozen_follower_does_not_doubt_the_stamps_of_its_leader(followed_s):
     cluster = started()
@@ -188,6 +192,7 @@ def test_loss_of_the_leaders_reading_does_not_look_like_lost_time():
     assert deadline <= expiry(cluster) <= deadline + LATE_S
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("jump_s", [-7200, 0.5, 7200])
 def test_jump_of_the_leaders_clock_does_not_move_the_deadline(jump_s):
     cluster = started()
@@ -199,6 +204,7 @@ def test_jump_of_the_leaders_clock_does_not_move_the_deadline(jump_s):
     assert deadline <= expiry(cluster) <= deadline + LATE_S
 
 
+@pytest.mark.gate
 @fails_with(KeyTimers.run, "self._scan_position is None and self._is_scan_due", "self._is_scan_due")
 def test_repeated_steps_of_the_clock_do_not_starve_the_scan(monkeypatch):
     monkeypatch.setattr(key_timers, "SCAN_BATCH_MAX", 1)
@@ -215,6 +221,7 @@ def test_repeated_steps_of_the_clock_do_not_starve_the_scan(monkeypatch):
     assert leader.replica.store.get(b"last") is None
 
 
+@pytest.mark.gate
 @fails_with(KeyTimers.run, "self._wall_clock.is_agreed", "True")
 @pytest.mark.parametrize("remedy", ["the third node returns", "the clock is corrected"])
 def test_time_before_an_election_counts_as_soon_as_two_clocks_agree(remedy):
@@ -247,6 +254,7 @@ def test_countdown_from_the_future_is_replaced():
     assert expiry(cluster) <= deadline + LATE_S
 
 
+@pytest.mark.gate
 def test_clients_get_a_short_time_to_renew_after_an_outage():
     cluster = started()
     cluster.run(2)
@@ -261,6 +269,7 @@ def test_clients_get_a_short_time_to_renew_after_an_outage():
     assert expiry(cluster, b"renewed") == pytest.approx(renewed, abs=0.5)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("led_s", "grace_s"), [(0, GRACE_S), (10, GRACE_S - 10)])
 def test_pause_of_all_nodes_is_an_outage_for_the_next_leader_too(led_s, grace_s):
     cluster = started()
@@ -277,6 +286,7 @@ def test_pause_of_all_nodes_is_an_outage_for_the_next_leader_too(led_s, grace_s)
     assert expiry(cluster) == pytest.approx(killed + grace_s, abs=LATE_S)
 
 
+@pytest.mark.gate
 def test_earlier_pause_of_the_next_leader_gives_no_grace():
     cluster = started()
     deadline = put(cluster, 50)
@@ -288,6 +298,7 @@ def test_earlier_pause_of_the_next_leader_gives_no_grace():
     assert deadline <= expiry(cluster) <= deadline + LATE_S
 
 
+@pytest.mark.gate
 @fails_with(LeaderClock.follow, "time - self._advanced_at", "0")
 def test_grace_of_an_earlier_term_does_not_continue():
     cluster = started()
@@ -300,6 +311,7 @@ def test_grace_of_an_earlier_term_does_not_continue():
     assert deadline <= expiry(cluster) <= deadline + LATE_S
 
 
+@pytest.mark.gate
 def test_grace_continues_in_a_term_that_follows_soon():
     cluster = started()
     cluster.run(2)
@@ -342,6 +354,7 @@ def test_key_that_was_written_after_an_outage_gets_no_grace():
     assert deadline <= expiry(cluster) <= deadline + LATE_S
 
 
+@pytest.mark.gate
 @fails_with(KeyTimers.run, "[] if awaits_grace else", "")
 @pytest.mark.parametrize("count", [1, 3])
 def test_leader_that_stays_through_an_outage_extends_its_timers(count, monkeypatch):
@@ -423,6 +436,7 @@ def test_lone_node_counts_its_running_time_across_restarts(error_s):
     assert deadline <= expiry(cluster) <= deadline + 10
 
 
+@pytest.mark.gate
 def test_lone_node_hands_its_deadlines_to_the_members_that_join():
     cluster = started(1, errors=[-7200])
     deadline = put(cluster, 60)

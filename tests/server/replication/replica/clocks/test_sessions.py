@@ -389,6 +389,7 @@ def start_lock_delay(
     return cluster.world.now
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("behavior", [RELEASE, DELETE])
 @pytest.mark.parametrize("number", [0, 1])
 def test_key_cannot_be_locked_during_its_lock_delay(
@@ -548,6 +549,7 @@ def test_large_results_of_forwarded_transactions_do_not_share_a_frame(
         assert len(done(cluster, completion).value.pairs) == 9
 
 
+@pytest.mark.gate
 def test_nearly_full_disk_rejects_new_locks_and_sessions_but_releases_them(
     cluster: SimulatedCluster,
 ) -> None:

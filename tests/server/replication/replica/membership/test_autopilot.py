@@ -149,6 +149,7 @@ def test_dead_member_is_removed_once_a_replacement_votes() -> None:
     cluster.until(lambda: names(leader) == ["n0", "n1", "n3"], 30.0)
 
 
+@pytest.mark.gate
 def test_member_that_returns_in_time_restarts_its_grace_period() -> None:
     cluster, leader = start(5, dead_server_grace_s=5.0)
     flaky = cluster.machines[4]
@@ -180,6 +181,7 @@ def test_configuration_can_prevent_the_cleanup(changes: dict[str, object]) -> No
     assert len(names(leader)) == 5
 
 
+@pytest.mark.gate
 def test_zero_grace_period_disables_the_cleanup() -> None:
     cluster, leader = start(5, dead_server_grace_s=0.0)
     cluster.machines[4].kill()

@@ -53,6 +53,7 @@ def reports_conflict(machine: Machine) -> bool:
     return "a second cluster runs on" in machine.replica.history_conflict
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("taker", [0, 1, 2], ids=["survivor", "server", "agent"])
 @pytest.mark.parametrize("victim", [1, 3], ids=["server", "agent"])
 def test_staging_copy_at_the_address_of_a_member_stops_neither_cluster(
@@ -112,6 +113,7 @@ def test_recovered_cluster_without_a_quorum_stops_no_server() -> None:
     assert serving(cluster) == [n0, n1]
 
 
+@pytest.mark.gate
 def test_servers_return_after_a_wrong_volume_snapshot_was_restored() -> None:
     cluster = established(has_agent=True)
     *servers, agent = cluster.machines
@@ -207,6 +209,7 @@ def test_empty_node_does_not_take_a_staging_copy_for_the_member() -> None:
     assert serving(cluster, 15.0) == [*members[:4], copy]
 
 
+@pytest.mark.gate
 @fails_with(BootTracker.enter, " or are_different(seen.cluster_id, hello.cluster_id)", "")
 def test_boots_of_a_staging_copy_do_not_keep_the_leader_from_a_new_node() -> None:
     cluster = established()
@@ -298,6 +301,7 @@ def test_majority_that_reconnects_wins_over_an_unused_recovery() -> None:
     assert serving(cluster) == [n0, n1]
 
 
+@pytest.mark.gate
 def test_minority_yields_to_an_unused_recovery() -> None:
     cluster = partitioned_recovery()
     n0, n1, _ = cluster.machines
@@ -307,6 +311,7 @@ def test_minority_yields_to_an_unused_recovery() -> None:
     cluster.until(lambda: isinstance(n1.fatal, ClusterReplaced))
 
 
+@pytest.mark.gate
 @fails_with(must_yield, " and not theirs.has_moved", "")
 def test_agent_without_a_leader_does_not_follow_a_staging_copy() -> None:
     cluster = established(has_agent=True)

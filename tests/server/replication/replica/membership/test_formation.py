@@ -210,6 +210,7 @@ def test_bootstrap_survives_a_crash_of_any_node_at_any_write(victim: int) -> Non
     assert at > 3
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("victim", [0, 1, 2])
 def test_any_node_may_lose_its_volume_while_pledges_are_collected(victim: int) -> None:
     """No cluster was created yet, so pledges to the lost node must be released."""
@@ -250,6 +251,7 @@ def test_bootstrap_survives_a_crash_of_all_nodes_at_any_time() -> None:
 # -- partial views ------------------------------------------------------------------------------------
 
 
+@pytest.mark.gate
 def test_overlapping_groups_of_nodes_bootstrap_only_one_cluster() -> None:
     """RC-55: a node is pledged to only one group at a time."""
     for seed in range(10):

@@ -48,6 +48,7 @@ def assert_separate(cluster: SimulatedCluster) -> None:
     assert {machine.replica.state for machine in cluster.machines} == {"running"}
 
 
+@pytest.mark.gate
 @fails_with(Invitations.consider, "not hello.expect", "True")
 def test_neighbor_at_an_outdated_address_forms_its_own_cluster() -> None:
     cluster = production(NEIGHBORS)
@@ -57,12 +58,14 @@ def test_neighbor_at_an_outdated_address_forms_its_own_cluster() -> None:
     assert cluster.machines[0].events("node_not_invited") == [expected]
 
 
+@pytest.mark.gate
 def test_neighbor_with_bootstrap_forms_its_own_cluster() -> None:
     cluster = production(dict.fromkeys("xyz", "xyz"), bootstrap="ay")
     start_others(cluster)
     assert_separate(cluster)
 
 
+@pytest.mark.gate
 def test_restart_does_not_make_a_cluster_new() -> None:
     cluster = production(NEIGHBORS)
     for machine in cluster.machines[:3]:
@@ -72,6 +75,7 @@ def test_restart_does_not_make_a_cluster_new() -> None:
     assert_separate(cluster)
 
 
+@pytest.mark.gate
 @fails_with(JoinGraph._has_invited, "not self._node.settings.bootstrap_expect", "True")
 def test_server_that_called_while_it_was_empty_has_not_invited() -> None:
     cluster = production(NEIGHBORS)
@@ -80,6 +84,7 @@ def test_server_that_called_while_it_was_empty_has_not_invited() -> None:
     assert_separate(cluster)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("number", "address"), [(0, "x:1"), (3, "a:1")])
 def test_join_command_adds_an_uninvited_node(number: int, address: str) -> None:
     cluster = production({"x": ""})
@@ -89,6 +94,7 @@ def test_join_command_adds_an_uninvited_node(number: int, address: str) -> None:
     cluster.until(lambda: is_complete(cluster))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("others", "age_s", "roles"),
     [
@@ -107,6 +113,7 @@ def test_intended_server_joins(others: dict[str, str], age_s: float, roles: dict
     assert not any(machine.events("node_not_invited") for machine in cluster.machines)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("address", ["c:1", "x:1"])
 def test_wiped_server_is_invited_under_its_name(address: str) -> None:
     cluster = production({})
@@ -119,6 +126,7 @@ def test_wiped_server_is_invited_under_its_name(address: str) -> None:
     cluster.until(lambda: is_complete(cluster))
 
 
+@pytest.mark.gate
 def test_recovered_cluster_invites_its_former_servers() -> None:
     cluster = production({})
     survivor, *lost = cluster.machines

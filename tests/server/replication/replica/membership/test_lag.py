@@ -89,6 +89,7 @@ def test_follower_without_entries_is_reported_by_itself_and_the_leader() -> None
     assert leader.events("member_caught_up")
 
 
+@pytest.mark.gate
 def test_process_pause_does_not_count_as_lag() -> None:
     cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)

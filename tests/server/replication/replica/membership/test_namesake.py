@@ -33,6 +33,7 @@ def test_new_name_joins_as_an_agent_and_stays_one_after_losing_its_data() -> Non
         assert (written.calls, written.error) == (1, None)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("is_wiped", [False, True])
 def test_voter_stays_a_voter(is_wiped: bool) -> None:
     cluster = SimulatedCluster(3).found()

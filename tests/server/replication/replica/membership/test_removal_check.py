@@ -56,6 +56,7 @@ def check_rejoins(agent: Machine) -> None:
     agent.cluster.until(lambda: agent.replica.store.get(b"new") is not None)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.interpreted
 @pytest.mark.parametrize("knows_leader", [True, False])
 def test_forgotten_replica_rejoins(knows_leader: bool) -> None:
@@ -73,6 +74,7 @@ def test_forgotten_replica_rejoins(knows_leader: bool) -> None:
     check_rejoins(agent)
 
 
+@pytest.mark.gate
 @pytest.mark.interpreted
 def test_forgotten_replica_rejoins_after_all_servers_were_replaced() -> None:
     cluster = established(has_agent=True)
@@ -92,6 +94,7 @@ def test_forgotten_replica_rejoins_after_all_servers_were_replaced() -> None:
     check_rejoins(agent)
 
 
+@pytest.mark.gate
 @pytest.mark.interpreted
 @pytest.mark.parametrize("is_cut_off_at_first", [False, True])
 def test_forgotten_server_reports_the_cause_and_keeps_its_data(is_cut_off_at_first: bool) -> None:

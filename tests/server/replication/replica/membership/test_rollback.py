@@ -113,6 +113,7 @@ def test_node_stops_when_it_is_rejected_as_rolled_back(cluster: SimulatedCluster
     assert machine.replica.stopped
 
 
+@pytest.mark.gate
 def test_many_strangers_do_not_displace_the_runs_of_members(cluster: SimulatedCluster) -> None:
     machine = cluster.machines[2]
     old = image(machine)

@@ -379,16 +379,19 @@ def dials_per_minute(machine: Machine, seeds: list[str], pair: tuple[str, str]) 
     return dialed.count(pair[0])
 
 
+@pytest.mark.gate
 def test_gossip_port_of_a_connected_member_is_dialed_rarely() -> None:
     _, n1, n2 = established().machines
     assert 1 <= dials_per_minute(n2, ["n1:8301"], ("n1:8301", n1.address)) <= 2
 
 
+@pytest.mark.gate
 def test_join_address_without_a_member_on_either_port_is_dialed_often() -> None:
     pair = ("absent:8301", "absent:8300")
     assert dials_per_minute(established().machines[2], list(pair), pair) >= 25
 
 
+@pytest.mark.gate
 def test_second_cluster_on_the_gossip_port_of_a_member_is_found() -> None:
     cluster = established()
     _, n1, n2 = cluster.machines

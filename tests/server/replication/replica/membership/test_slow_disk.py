@@ -53,6 +53,7 @@ def test_slow_leader_transfers_leadership_without_failing_a_write(pause_s: float
     assert transfers(cluster) == len(slow.events("disk_slow")) == 1
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "sync_s", [(0.5, 0.5, 0.5), (0.5, 0.3, 0.4), (0.5, 0.5, 0.001), (0.05, 0.001, 0.001)]
 )

@@ -122,6 +122,7 @@ def test_leadership_is_not_transferred_to_a_lagging_voter() -> None:
     cluster.until(lambda: behind.replica.is_leader, 3 * POLL_INTERVAL_S)
 
 
+@pytest.mark.gate
 def test_leadership_does_not_move_to_a_voter_that_was_nearly_full_a_moment_ago() -> None:
     cluster = start_cluster()
     leader, other = cluster.led_by(0), cluster.machines[1]
@@ -133,6 +134,7 @@ def test_leadership_does_not_move_to_a_voter_that_was_nearly_full_a_moment_ago()
     cluster.until(lambda: other.replica.is_leader, 3 * POLL_INTERVAL_S)
 
 
+@pytest.mark.gate
 def test_leadership_settles_while_all_volumes_hover_around_the_reserve() -> None:
     cluster = start_cluster()
     raft = cluster.led_by(0).replica.raft

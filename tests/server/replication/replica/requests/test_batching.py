@@ -54,6 +54,7 @@ def test_writes_share_batches_while_reads_have_a_backlog(through: str) -> None:
     assert 10 <= count_batches(through, reads=16) <= 15
 
 
+@pytest.mark.ci_cases(1)
 def test_writes_do_not_wait_for_a_few_reads(through: str) -> None:
     assert count_batches(through, reads=3) == count_batches(through, reads=0) > 40
 

@@ -60,6 +60,7 @@ def test_short_writes_do_not_starve_long_writes() -> None:
         assert len(keys(leader)) < 200, "the long writes are starved"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("operations", "value"), [(64, bytes(100)), (64, b""), (16, b"")])
 def test_short_write_overtakes_transactions_with_many_operations(
     operations: int, value: bytes

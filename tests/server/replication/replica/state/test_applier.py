@@ -234,6 +234,7 @@ def test_abandoned_entry_never_takes_effect() -> None:
     assert follower.store.count() == 9
 
 
+@pytest.mark.gate
 def test_short_entries_that_write_many_rows_are_split_into_batches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -34,6 +34,7 @@ def test_data_that_reaches_the_reserve_stops_writes_until_keys_are_deleted() -> 
     cluster.until(lambda: not node.replica.space_state.is_short, 3.0)
 
 
+@pytest.mark.gate
 def test_overwriting_more_than_the_free_space_triggers_no_defence() -> None:
     cluster = SmallCluster(0.5)
     term = cluster.first.replica.raft.term
@@ -128,12 +129,14 @@ def follow_advice(cluster: SmallCluster, machine: Machine, copy: str) -> None:
     cluster.until(lambda: cluster.has_all_data(machine) and not machine.replica.status().reason)
 
 
+@pytest.mark.gate
 def test_removed_node_deletes_its_copy_if_the_snapshot_does_not_fit() -> None:
     cluster, machine, copy = removed(0.55)
     cluster.until(lambda: cluster.has_all_data(machine))
     assert machine.disk.listdir(copy) == []
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("full", [0.2, 0.24])
 def test_removed_node_deletes_its_copy_if_the_log_does_not_fit(full: float) -> None:
     """The log and the state take half of each volume, and the leader has no need for a snapshot."""
@@ -144,6 +147,7 @@ def test_removed_node_deletes_its_copy_if_the_log_does_not_fit(full: float) -> N
     assert not machine.events("snapshot_receiving")
 
 
+@pytest.mark.gate
 def test_removed_node_keeps_its_copy_until_writes_need_the_space() -> None:
     cluster, machine, copy = removed(0.15)
     cluster.run(10.0)
@@ -155,6 +159,7 @@ def test_removed_node_keeps_its_copy_until_writes_need_the_space() -> None:
     assert machine.disk.listdir(copy) == []
 
 
+@pytest.mark.gate
 def test_copy_expires_by_the_clocks_of_a_majority(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quarantine_cleanup, "INTERVAL_S", 1.0)
     cluster, machine, copy = removed(0.01, old_data_keep_s=86_400)
@@ -165,6 +170,7 @@ def test_copy_expires_by_the_clocks_of_a_majority(monkeypatch: pytest.MonkeyPatc
         assert machine.disk.exists(f"{copy}/state") == is_kept
 
 
+@pytest.mark.gate
 def test_agent_keeps_its_copy_after_a_recovery_and_names_the_remedy() -> None:
     cluster = SmallCluster(0.55, voters=1, old_data_keep_s=0)
     agent = cluster.join("agent", is_agent=True)
@@ -198,6 +204,7 @@ def corrupted(full: float) -> tuple[SmallCluster, Machine]:
     return cluster, machine
 
 
+@pytest.mark.gate
 def test_corrupt_voter_is_rebuilt_if_a_second_copy_fits() -> None:
     cluster, machine = corrupted(0.2)
     cluster.until(lambda: isinstance(machine.fatal, CorruptLog))
@@ -220,6 +227,7 @@ def test_corrupt_voter_keeps_running_if_a_second_copy_does_not_fit() -> None:
     cluster.until(lambda: isinstance(machine.fatal, CorruptLog))
 
 
+@pytest.mark.gate
 def test_node_that_could_not_start_keeps_its_corrupt_copy_and_names_the_remedy() -> None:
     cluster = SmallCluster(0.55)
     machine = cluster.machines[2]

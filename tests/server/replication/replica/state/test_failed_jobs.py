@@ -67,6 +67,7 @@ def fail_job(cluster: SimulatedCluster, machine: Machine, number: int) -> bool:
     return True
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("scenario", "harmless_jobs"),
     [

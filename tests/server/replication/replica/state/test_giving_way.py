@@ -12,6 +12,7 @@ pytestmark = pytest.mark.slow
 NON_VOTERS = pytest.mark.parametrize("is_agent", [True, False], ids=["agent", "learner"])
 
 
+@pytest.mark.gate
 @NON_VOTERS
 @fails_with(SnapshotSender.give_way, "if is_space_needed:", "if False:")
 def test_slow_snapshot_gives_way_before_a_write_is_rejected(is_agent: bool) -> None:
@@ -22,6 +23,7 @@ def test_slow_snapshot_gives_way_before_a_write_is_rejected(is_agent: bool) -> N
     cluster.until(lambda: cluster.has_all_data(slow), 150.0)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("full", "writes"), [(0.1, 6), (0.5, 4), (0.58, 1)])
 def test_slow_snapshot_completes_while_writes_have_space(full: float, writes: int) -> None:
     cluster = SmallCluster(full, voters=1)
@@ -55,6 +57,7 @@ def test_full_leader_transfers_leadership_during_a_snapshot_for_an_agent() -> No
     cluster.until(lambda: cluster.leader() not in (None, cluster.first), 6.0)
 
 
+@pytest.mark.ci_cases(1)
 @NON_VOTERS
 @fails_with(
     SnapshotSender.start, "self._rank(follower) in map(self._rank, self._streams)", "self._streams"
@@ -74,6 +77,7 @@ def test_needed_voter_does_not_wait_for_a_non_voter(is_agent: bool) -> None:
     assert len(slow.events("snapshot_receiving")) == 1, "its stream continued"
 
 
+@pytest.mark.gate
 def test_snapshot_for_a_voter_does_not_give_way() -> None:
     """The cluster's fault tolerance depends on it."""
     cluster = SmallCluster(0.5)

@@ -21,6 +21,7 @@ def with_deleted_secret(size: int, keep_s: float) -> SimulatedCluster:
     return cluster
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("size", [1, 3])
 def test_deleted_value_expires_with_one_entry(size: int) -> None:
     cluster = with_deleted_secret(size, KEEP_S)
@@ -69,6 +70,7 @@ def test_leader_whose_clock_was_behind_erases_nothing_early() -> None:
     assert not any(map(has_secret, cluster.machines))
 
 
+@pytest.mark.gate
 def test_lone_node_counts_its_running_time_across_restarts() -> None:
     cluster = with_deleted_secret(1, 10 * KEEP_S)
     (machine,) = cluster.machines

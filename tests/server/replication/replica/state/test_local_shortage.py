@@ -156,6 +156,7 @@ def test_history_is_trimmed_further_if_the_shortage_grows_and_is_recorded_again_
 # -- a small follower -------------------------------------------------------------------------------
 
 
+@pytest.mark.gate
 @fails_with(SnapshotSpace.request_snapshot, "now >= self._request_at", "False")
 def test_small_follower_heals_once_the_data_fits_again() -> None:
     cluster, small = unequal()
@@ -169,6 +170,7 @@ def test_small_follower_heals_once_the_data_fits_again() -> None:
     cluster.until(lambda: cluster.has_all_data(small) and not small.replica.status().reason, 15.0)
 
 
+@pytest.mark.gate
 @fails_with(Reclaimer._is_due_for_peer, "return has_changed", "return False")
 def test_leader_frees_the_space_of_a_few_large_values_for_a_small_follower() -> None:
     cluster, small = unequal()
@@ -261,6 +263,7 @@ def test_paused_follower_catches_up_after_the_large_writes_have_ended() -> None:
     assert not small.events("state_discarded")
 
 
+@pytest.mark.gate
 def test_snapshot_for_a_small_follower_does_not_delay_a_leadership_transfer() -> None:
     cluster, small = unequal()
     write_tree(cluster, b"excess/", 0.9)
@@ -272,6 +275,7 @@ def test_snapshot_for_a_small_follower_does_not_delay_a_leadership_transfer() ->
     cluster.submit(cluster.first, KvSet(b"key", b"value"))
 
 
+@pytest.mark.gate
 @fails_with(ShortMembers.review, "note_quorum_space(names)", "note_quorum_space([])")
 def test_leader_rejects_writes_while_a_small_majority_can_still_commit_deletes() -> None:
     cluster, _ = unequal(small=2)

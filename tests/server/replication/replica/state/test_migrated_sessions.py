@@ -1,5 +1,7 @@
 """Sessions from an unfinished migration wait for their holders. Their TTL is 20 s."""
 
+import pytest
+
 from kvnode.server.core.store.commands.kv import KvDelete, KvSet
 from kvnode.server.core.store.commands.restore import header_row
 from kvnode.server.core.store.commands.sessions import SessionCreate
@@ -25,6 +27,7 @@ def is_reported(machine: Machine) -> bool:
     return "migration_unfinished" in [each.code for each in machine.replica.conditions.active()]
 
 
+@pytest.mark.gate
 def test_session_waits_under_every_leader_until_the_migration_is_finished() -> None:
     cluster, leader = restored()
     cluster.run(65)

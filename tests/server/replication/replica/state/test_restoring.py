@@ -112,6 +112,7 @@ def test_renewal_of_an_archived_session_waits_for_the_rebuild() -> None:
     assert isinstance(renewal.value, Session)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("through", [0, 1])
 def test_existing_sessions_are_renewed_during_the_rebuild(through: int) -> None:
     """A rebuild can take long, and clients abandon a session that they cannot renew."""

@@ -32,6 +32,7 @@ def test_intact_log_with_long_frames_passes() -> None:
     assert machine.replica.storage.scrubber.bytes_read > 800_000
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("suffix", [".seg", "base", "identity.json"])
 def test_corrupt_leader_reports_the_file_and_transfers_leadership(suffix: str) -> None:
     cluster = start(heals=False)

@@ -166,6 +166,7 @@ def test_node_without_a_state_restarts_with_its_log_and_vote() -> None:
     cluster.until(lambda: caught_up(other, late))
 
 
+@pytest.mark.gate
 @fails_with(recovery.recover, "engines.adopt_next()", "pass", CorruptLog)
 def test_power_loss_after_any_job_of_the_installation_is_recovered() -> None:
     for jobs in count(1):

@@ -84,6 +84,7 @@ def test_follower_behind_the_log_catches_up_by_snapshot(steps: SnapshotSteps) ->
     assert late.snapshots.complete() is None
 
 
+@pytest.mark.gate
 def test_one_slow_snapshot_suffices_while_short_writes_continue() -> None:
     """RC-39. Each transfer outlasts four times ``log_entries_max``."""
     cluster, leader, late = behind()
