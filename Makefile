@@ -76,7 +76,7 @@ format: install-dev ## sort imports and format the code
 test-integration: ## simulations, chaos, the chart, the browser, Consul, earlier releases, the compiled build
 	@echo 'This downloads Helm, kubectl, promtool, Consul and its clients into .cache. As root on Debian,' >&2
 	@echo 'it also installs the packages in scripts/system-packages.sh that are missing.' >&2
-	@$(MAKE) --no-print-directory -j 2 system-packages tools
+	@$(MAKE) --no-print-directory -j 2 tools
 	$(PYTEST) --dist loadfile --no-loadscope-reorder -m "integration and not soak and not gate" $(PYTEST_ARGS)
 
 LOWEST := .cache/venv-lowest
@@ -89,7 +89,7 @@ USING := $(addprefix tests/cli/,test_main.py test_streams.py commands/test_tls.p
 .PHONY: test-lowest
 test-lowest: ## test with the lowest dependency versions that pyproject.toml allows
 	@$(INSTALL) --lowest $(LOWEST) test
-	$(LOWEST)/bin/pytest -q -n auto -p no:cacheprovider $(USING) $(PYTEST_ARGS)
+	$(LOWEST)/bin/pytest -q -n auto -p no:cacheprovider -m "not integration and not soak" $(USING) $(PYTEST_ARGS)
 
 LIVED_IN_ARGS ?=
 .PHONY: lived-in
@@ -103,12 +103,12 @@ soak: install-dev ## new seeds, fuzzing, long runs and the full conformance matr
 
 KUBERNETES_TESTS := tests/suites/deployment/live
 .PHONY: test-kubernetes
-test-kubernetes: install-dev system-packages tools ## test the chart on a three-node Kubernetes (needs root and micromamba)
+test-kubernetes: tools ## test the chart on a three-node Kubernetes (needs root and micromamba)
 	@tests/suites/deployment/kubernetes.sh install
 	KVNODE_TEST_KUBERNETES=$${KVNODE_TEST_KUBERNETES:-1} $(BIN)/pytest -v -n 4 --dist worksteal -m "" $(KUBERNETES_TESTS) $(PYTEST_ARGS)
 
 .PHONY: test-ecosystem
-test-ecosystem: system-packages tools ## test Vault, Nomad, Traefik, Prometheus and OpenTofu from conda-forge (needs micromamba)
+test-ecosystem: tools ## test Vault, Nomad, Traefik, Prometheus and OpenTofu from conda-forge (needs micromamba)
 	@sh scripts/test_ecosystem.sh $(PYTEST_ARGS)
 
 PARTS :=
@@ -158,7 +158,7 @@ install-dev: ## also install the development and test dependencies
 system-packages: ## install the system packages that tests and benchmarks use (needs root)
 	@sh scripts/system-packages.sh
 
-tools: install-dev ## download helm, kubectl, promtool, Consul and its clients into .cache
+tools: install-dev system-packages ## also download helm, kubectl, promtool, Consul and its clients into .cache
 	@$(BIN)/python scripts/fetch_tools.py
 	@$(BIN)/python scripts/fetch_clients.py
 

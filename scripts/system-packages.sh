@@ -25,11 +25,13 @@ if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null 2>&1; then
     echo "installing$packages" >&2
     export DEBIAN_FRONTEND=noninteractive
     timeout 120 apt-get -qq update >/dev/null 2>&1
+    install="timeout 600 apt-get -qq -oDPkg::Lock::Timeout=120 install --yes --no-install-recommends"
+    # shellcheck disable=SC2086
+    $install $packages >/dev/null 2>&1 && exit 0
     # Install one at a time, so that an unavailable package does not block the others.
     missing=""
     for package in $packages; do
-        timeout 300 apt-get -qq -oDPkg::Lock::Timeout=120 install --yes --no-install-recommends "$package" >/dev/null 2>&1 ||
-            missing="$missing $package"
+        $install "$package" >/dev/null 2>&1 || missing="$missing $package"
     done
     [ -z "$missing" ] && exit 0
     echo "could not install:$missing; tests that need them are skipped" >&2

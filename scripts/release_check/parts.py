@@ -16,7 +16,7 @@ Steps = dict[str, Command]
 """Commands by name. An interrupted part resumes with the first step that has not passed."""
 
 PYTHON: Final = ".venv/bin/python"
-_TOOLS: Final = ("make", "system-packages", "tools")
+_TOOLS: Final = ("make", "tools")
 _DURATIONS: Final = "--durations=0 --durations-min=5"
 _SEEDS_PER_STEP: Final = 125
 """An interruption loses the current step, which takes a few minutes."""
@@ -38,7 +38,7 @@ class Part(NamedTuple):
 def gate_parts() -> list[Part]:
     """Return the parts that a release must pass, in the order in which they run."""
     return [
-        Part("ci", partial(_targets, ["check-ui", "manual", "test", "test-integration"])),
+        Part("ci", partial(_targets, ["check-ui", "manual", "tools", "test", "test-integration"])),
         Part("not-in-ci", _not_in_ci, _TOOLS),
         Part("kubernetes", _kubernetes),
         Part("install", _gate_installations, ["make", "install"]),
