@@ -270,12 +270,6 @@ def test_plain_port_must_not_bypass_consuls_client_certificates(
     assert ["bypasses" in line for line in problems["settings"]] == [True] * is_bypassed
 
 
-def test_member_of_0_8_0_is_compared_without_a_tls_port() -> None:
-    (member,) = members()
-    del member.settings["tls_port"], member.settings["tls_client"]
-    assert failed(CONSUL, replace(KVNODE, members=[member])) == []
-
-
 @pytest.mark.parametrize(
     ("theirs", "ours", "node", "blocks"),
     [

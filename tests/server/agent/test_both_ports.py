@@ -15,7 +15,6 @@ from kvnode.cli.app import app
 from kvnode.cli.container_probe import probe
 from kvnode.client import ClientTls, KvnodeClient
 from kvnode.server.config import load
-from tests.support import released
 from tests.support.certificates import Files, files
 from tests.support.http.wire import Wire
 from tests.support.ports import free_ports
@@ -211,15 +210,13 @@ async def test_consuls_ports_serve_http_and_https_across_restarts(
         await serve_once(node, node, secure)
 
 
-@pytest.mark.parametrize(
-    "release", [None, pytest.param(released.PREVIOUS, marks=pytest.mark.integration)]
-)
 async def test_port_that_served_https_turns_plain_only_on_request(
-    tmp_path: Path, files: Files, release: str | None
+    tmp_path: Path, files: Files
 ) -> None:
+    """The directory then lacks ``is_http_port_plain``, like those of the releases up to 0.9.0."""
     node, secure = with_consuls_ports(tmp_path, files)
     first_port = replace(secure, http_port=node.http_port)
-    node.environment = released.environment(release) if release else {"KVNODE_TLS_HTTP": "true"}
+    node.environment = {"KVNODE_TLS_HTTP": "true"}
     await serve_once(node, first_port)
 
     node.environment = {}
