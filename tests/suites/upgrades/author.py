@@ -411,11 +411,13 @@ class Author:
         await self._put_from("127.0.0.3", register, service | {"Address": "127.0.0.3"})
 
     async def _remote_check(self) -> None:
-        """Register a check as a caller behind a proxy does. No node runs it."""
-        check = {"Name": "remote", "Definition": {"TCP": "192.0.2.10:1", "Interval": TEN_YEARS}}
+        """Register a check as a caller behind a proxy does.
+
+        Its first probe is at a random time within the interval, so its status stays the same.
+        """
         async with self._cluster.session.put(
-            f"{self._node.url}/v1/catalog/register",
-            json={"Node": "db-4", "Address": "192.0.2.10", "Check": check},
+            f"{self._node.url}/v1/agent/check/register",
+            json={"Name": "remote", "TCP": "ip6-localhost:1", "Interval": TEN_YEARS},
             headers={"X-Forwarded-For": "192.0.2.10"},
         ) as response:
             assert response.status == 200, await response.text()

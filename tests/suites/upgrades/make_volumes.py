@@ -124,7 +124,7 @@ async def make_snapshot(version: str) -> None:
             await cluster.ready()
             author = Author(cluster, leader)
             await author.write()
-            async with cluster.session.get(f"{leader.url}/v1/snapshot") as response:
+            async with cluster.session.get(f"{leader.url}/v1/snapshot?secrets=true") as response:
                 assert response.status == 200
                 (FOLDER / f"{name}.snap").write_bytes(await response.read())
             record.exchanges = [
