@@ -145,8 +145,9 @@ class Observer:
 
 
 async def upgrade(hosting: RealHosting, cluster: LivedIn) -> None:
-    """Replace the servers in the order of a StatefulSet, finalize, and start the remaining programs."""
+    """Check and replace the servers in a StatefulSet's order, finalize, and start the remaining programs."""
     for server in reversed(SERVERS):
+        print(await hosting.check_upgrade(server), end="", file=sys.stderr)
         await hosting.replace(server)
         await cluster.wait_for_applications()
         await cluster.wait_for_servers()

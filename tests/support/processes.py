@@ -210,12 +210,10 @@ class Node(NodeProcess):
     def log(self) -> Path:
         return self.directory / "log"
 
-    def start(self) -> None:
-        """Start the process without waiting for it to become ready."""
-        assert not self.is_running
-        self.directory.mkdir(parents=True, exist_ok=True)
-        words = [
-            "agent",
+    @property
+    def arguments(self) -> list[str]:
+        """The words after ``kvnode agent``."""
+        return [
             "--node-name", self.name,
             "--data-dir", str(self.data),
             "--bind", self.host,
@@ -225,6 +223,12 @@ class Node(NodeProcess):
             "--log-format", "json",
             *self.flags,
         ]  # fmt: skip
+
+    def start(self) -> None:
+        """Start the process without waiting for it to become ready."""
+        assert not self.is_running
+        self.directory.mkdir(parents=True, exist_ok=True)
+        words = ["agent", *self.arguments]
         environment = {**ENVIRONMENT, **self.environment}
         with self.log.open("ab") as log:
             if self.module == ("kvnode",) and not self.wrapper:

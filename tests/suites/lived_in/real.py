@@ -4,6 +4,8 @@ import asyncio
 import json
 import socket
 import ssl
+import subprocess
+import sys
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, contextmanager
 from functools import partial
@@ -92,6 +94,22 @@ class RealHosting(SandboxCluster):
         """Return the number of a server's starts. Its process ID stays when it restarts itself."""
         file = self.nodes[server].seen_data / "identity.json"
         return json.loads(file.read_text())["identity"]["boot"]
+
+    async def check_upgrade(self, server: int) -> str:
+        """Run the upgrade check on a server's machine, require that it passes, and return its output."""
+        node = self.nodes[server]
+        check = [
+            "operator",
+            "upgrade",
+            "check",
+            f"--token={MANAGEMENT_TOKEN}",
+            "--",
+            *node.arguments,
+        ]
+        command = [*node.machine.wrapper(), sys.executable, "-m", "kvnode", *check]
+        done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
 
     async def replace(self, server: int) -> None:
         """Stop a server gracefully, start the current version, and wait until it is ready."""

@@ -27,13 +27,9 @@ SECRET = "--peer-secret=0123456789abcdef0123"
 
 async def check(node: Node, *changes: str, token: str = "", options: tuple[str, ...] = ()):
     """Check a node with its flags and these changes. Return the exit code, and the remarks by kind."""
-    flags = [
-        f"--node-name={node.name}", f"--data-dir={node.data}", f"--bind={node.host}",
-        f"--client={node.host}", f"--http-port={node.http_port}", f"--peer-port={node.peer_port}",
-    ]  # fmt: skip
     words = ["operator", "upgrade", "check", "--output=json", f"--token={token}", *options, "--"]
     result = await asyncio.to_thread(
-        CliRunner().invoke, app, [*words, *flags, *node.flags, *changes], catch_exceptions=False
+        CliRunner().invoke, app, [*words, *node.arguments, *changes], catch_exceptions=False
     )
     document = json.loads(result.stdout)
     assert document["passed"] is (result.exit_code == 0)
