@@ -32,7 +32,7 @@ def status(level: int, *builds: tuple[str, int], leader: int | None = 0) -> Rout
         }
         for n, (version, own) in enumerate(builds)
     ]  # fmt: skip
-    next_level = max(level, *(own for _, own in builds))
+    next_level = max([level, *(own for _, own in builds)])
     return {"/upgrade": (200, {"level": level, "next_level": next_level, "members": members})}
 
 

@@ -81,7 +81,8 @@ containers:
         case $? in
           0) exit 0 ;;
           1) ;;
-          2) echo "The image is older than the chart. Change or remove image.tag and image.digest, or use its own chart." ;;
+          2) kvnode operator upgrade check --help >/dev/null 2>&1 ||
+            echo "The image is older than the chart. Change or remove image.tag and image.digest, or use its own chart." ;;
           *) exit 1 ;;
         esac
         echo "No pod was changed. If Helm now reports pending-rollback, roll back to the newer revision."

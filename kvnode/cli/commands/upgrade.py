@@ -153,11 +153,11 @@ def finalize(
     Examples: kvnode operator upgrade finalize
     """
     before = _read_status(cluster)
-    level, next_level = before["level"], before["next_level"]
-    has_old_member = any(
-        each["connected"] and each["level"] < next_level for each in before["members"]
-    )
-    if next_level > level and not has_old_member:
+    level = before["level"]
+    # The queried node may lack a connection that the leader has.
+    supported = [each["level"] for each in before["members"] if each["connected"]]
+    next_level = min(supported, default=before["next_level"])
+    if next_level > level:
         for line in _consequences(cluster, level, next_level):
             print_message(line)
         if not yes and sys.stdin is not None and sys.stdin.isatty() and not ask("Finalize?"):

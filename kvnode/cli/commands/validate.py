@@ -43,7 +43,7 @@ def validate(
     problems += [*node.definition_errors, *(on_host if strict else [])]
     if quiet and not problems:
         return
-    warnings = [*node.warnings, *([] if strict else on_host)]
+    warnings = [*(each.detail for each in node.warnings), *([] if strict else on_host)]
     for warning in warnings:
         print_message(f"warning: {warning}")
     for problem in problems:

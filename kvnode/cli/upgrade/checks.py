@@ -11,7 +11,7 @@ from kvnode import __version__
 from kvnode.cli.upgrade.cluster_state import ClusterState, Member, NoReport
 from kvnode.cli.upgrade.facts import Upgrade
 from kvnode.cli.upgrade.helm_release import full_stop_procedure
-from kvnode.cli.upgrade.lockouts import client_lockouts, peer_lockouts
+from kvnode.cli.upgrade.lockouts import client_lockouts, lowers_protection, peer_lockouts
 from kvnode.cli.upgrade.node_settings import NodeSettings
 from kvnode.cli.upgrade.remarks import Kind, Remark, blocker, step, undecided
 from kvnode.cli.upgrade.steps import steps_between
@@ -26,7 +26,7 @@ _FIRST_WITH_TMP: Final = "0.3.0"
 
 def check(upgrade: Upgrade) -> list[Remark]:
     """Return the remarks that concern an upgrade, the most urgent first."""
-    remarks, cluster = list(_startup(upgrade.node)), upgrade.cluster
+    remarks, cluster = [*_startup(upgrade.node), *_credentials(upgrade)], upgrade.cluster
     if isinstance(cluster, NoReport):
         remarks += _without_report(upgrade, cluster)
     else:
@@ -39,15 +39,37 @@ def check(upgrade: Upgrade) -> list[Remark]:
 
 
 def _startup(node: NodeSettings) -> Iterator[Remark]:
-    for error in node.errors:
+    chosen = [node.config.startup_error] if node.config else []
+    for error in filter(None, [*chosen, *node.errors]):
         yield blocker(f"The node would not start with these settings: {error}")
     for error in node.host_errors:
         yield blocker(f"The node would not start on this host: {error}")
     for error in node.definition_errors:
         yield step(f"The node would start, but report this: {error}")
     for warning in node.warnings:
-        yield step(f"Review the settings: {warning}")
+        if warning.event != "config_folder_read" or "skipped" in warning.detail:
+            yield step(f"Review the settings: {warning.detail}")
     yield from map(undecided, node.doubts)
+
+
+def _credentials(upgrade: Upgrade) -> Iterator[Remark]:
+    handshake = upgrade.handshake
+    if upgrade.release is not None and upgrade.release.checks_version:
+        yield undecided(
+            "Certificates and the peer secret were not tried, because the Job mounts neither."
+        )
+    if handshake is None:
+        return
+    if error := upgrade.node.certificate_error:
+        yield blocker(f"The other members could not connect to the node: {error}")
+    elif upgrade.stops_all or handshake.is_accepted:
+        return
+    elif handshake.rejection:
+        yield blocker(f"The node could not rejoin: {handshake.rejection}")
+    else:
+        yield undecided(
+            "No other member responded on its peer port, so the credentials were not tried."
+        )
 
 
 def _without_report(upgrade: Upgrade, cluster: NoReport) -> Iterator[Remark]:
@@ -58,7 +80,9 @@ def _without_report(upgrade: Upgrade, cluster: NoReport) -> Iterator[Remark]:
             + _full_stop(upgrade, version)
         )
     else:
-        yield undecided(f"The cluster and its feature level were not checked: {cluster.reason}")
+        hint = "" if upgrade.release else ". To query another address, pass --http-addr."
+        reason = cluster.reason.rstrip(".")
+        yield undecided(f"The cluster and its feature level were not checked: {reason}{hint}")
 
 
 def _too_new(upgrade: Upgrade, cluster: ClusterState) -> Iterator[Remark]:
@@ -176,6 +200,10 @@ def _changed_settings(upgrade: Upgrade, cluster: ClusterState, member: Member) -
             )
         else:  # Helm's values are a choice, whereas a file may have been edited long ago
             yield step(f"{change}.")
+    if lowers_protection(running, config):
+        yield step(
+            "The node denies requests without a token now, but would allow them with these settings."
+        )
     if not upgrade.stops_all:
         others = [each for name, each in cluster.settings.items() if name != member.name]
         for cause in peer_lockouts(others, config):

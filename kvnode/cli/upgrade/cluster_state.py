@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from kvnode import __version__
-from kvnode.cli.connection import ClusterAccess, list_if_available
+from kvnode.cli.connection import ClusterAccess
 from kvnode.client import KvnodeClient
 from kvnode.client.environment import DEFAULT_ADDRESS
 from kvnode.common.net.addresses import Address, listen_hosts
@@ -42,6 +42,7 @@ class ClusterState(NamedTuple):
     """The settings in effect, by member. They are queried only if a member runs another version."""
     restart_obstacles: Mapping[str, str] = {}
     """The reasons why members could not open their data again, by member."""
+    peer_addresses: Sequence[str] = ()
 
     @property
     def leader(self) -> Member | None:
@@ -53,14 +54,12 @@ class NoReport(NamedTuple):
     """No node has reported the cluster's state."""
 
     reason: str
+    is_other_protocol: bool = False
+    """Whether the port serves HTTPS instead of plain HTTP, or the reverse."""
 
 
-def access_to(config: Config, cluster: ClusterAccess) -> ClusterAccess:
-    """Return the connection to a node on this host, unless the operator has chosen an address."""
-    listeners = http_listeners(config)
-    if cluster.addresses != [DEFAULT_ADDRESS] or not listeners:
-        return cluster
-    listener, tls = listeners[0], cluster.tls
+def _local_access(config: Config, cluster: ClusterAccess) -> ClusterAccess:
+    listener, tls = http_listeners(config)[0], cluster.tls
     host = listen_hosts(listener.hosts)[0]
     address = Address(_LOOPBACK_OF.get(host, host), listener.port)
     if not listener.is_tls:
@@ -73,6 +72,24 @@ def access_to(config: Config, cluster: ClusterAccess) -> ClusterAccess:
     if config.tls_verify_clients and not tls.cert_file:
         tls = replace(tls, cert_file=config.tls_cert_file, key_file=config.tls_key_file)
     return replace(cluster, addresses=[f"https://{address}"], tls=tls)
+
+
+async def query_own_cluster(
+    config: Config | None, cluster: ClusterAccess
+) -> ClusterState | NoReport:
+    """Query the cluster of a node on this host. It may be running with other settings than ``config``."""
+    if config is None or cluster.addresses != [DEFAULT_ADDRESS] or not http_listeners(config):
+        return await query_cluster([cluster])
+    local = _local_access(config, cluster)
+    result = await query_cluster([local])
+    if isinstance(result, NoReport) and result.is_other_protocol:
+        scheme, _, address = local.addresses[0].partition("://")
+        other = f"{'https' if scheme == 'http' else 'http'}://{address}"
+        tls = replace(
+            local.tls, verify=False
+        )  # the settings may lack the CA, and the port is the node's
+        result = await query_cluster([replace(local, addresses=[other], tls=tls)])
+    return result
 
 
 async def query_cluster(routes: Sequence[ClusterAccess]) -> ClusterState | NoReport:
@@ -92,8 +109,7 @@ async def query_cluster(routes: Sequence[ClusterAccess]) -> ClusterState | NoRep
     if all(member.version in ("", __version__) for member in state.members):
         return state
     async with node.client(patient=False) as kv:
-        settings, obstacles = await asyncio.gather(query_settings(kv), _restart_obstacles(kv))
-    return state._replace(settings=settings, restart_obstacles=obstacles)
+        return await _with_reports(kv, state._replace(settings=await query_settings(kv)))
 
 
 def _completeness(state: ClusterState) -> tuple[bool, int]:
@@ -107,7 +123,7 @@ async def _query_node(node: ClusterAccess) -> ClusterState | NoReport:
     except PermissionDenied as error:
         return NoReport(f"{error}; set KVNODE_HTTP_TOKEN to a token with operator:read")
     except KvnodeError as error:
-        return NoReport(str(error))
+        return NoReport(str(error), error.reason in (Reason.HTTPS_REQUIRED, Reason.TLS_FAILED))
     except _MALFORMED:
         return NoReport("the response is not from kvnode")
 
@@ -129,6 +145,8 @@ async def _upgrade_state(kv: KvnodeClient) -> ClusterState:
         )
         for each in document["members"]
     ]
+    if not members:
+        raise KvnodeError("the queried node has not joined a cluster")
     return ClusterState(int(document["level"]), members)
 
 
@@ -141,21 +159,27 @@ async def _first_release_members(kv: KvnodeClient) -> list[Member]:
 
 async def query_settings(kv: KvnodeClient) -> dict[str, dict[str, Any]]:
     """Return the settings of the members that report them. The token needs ``agent:read``."""
-    reports = await list_if_available(kv, "/settings") or []
-    with suppress(*_MALFORMED):
-        return {str(each["Name"]): dict(each["Settings"]) for each in reports if each["Settings"]}
-    return {}
-
-
-async def _restart_obstacles(kv: KvnodeClient) -> dict[str, str]:
     with suppress(KvnodeError, *_MALFORMED):
         return {
-            str(node["name"]): f"{condition['message']}. {condition['remedy']}"
-            for node in await _get(kv, "/pods", ("format", "json"))
-            for condition in node["conditions"]
-            if condition["code"] == "restart_would_fail"
+            str(each["Name"]): {k: v for k, v in each["Settings"].items() if v is not None}
+            for each in await _get(kv, "/settings")
+            if each["Settings"]
         }
     return {}
+
+
+async def _with_reports(kv: KvnodeClient, state: ClusterState) -> ClusterState:
+    with suppress(KvnodeError, *_MALFORMED):
+        nodes = await _get(kv, "/pods", ("format", "json"))
+        obstacles = {
+            str(node["name"]): f"{condition['message']}. {condition['remedy']}"
+            for node in nodes
+            for condition in node.get("conditions", ())
+            if condition["code"] == "restart_would_fail"
+        }
+        addresses = [str(node["address"]) for node in nodes if node.get("membership")]
+        return state._replace(restart_obstacles=obstacles, peer_addresses=addresses)
+    return state
 
 
 async def _get(kv: KvnodeClient, path: str, *query: tuple[str, str]) -> Any:

@@ -14,16 +14,19 @@ from kvnode.cli.upgrade.cluster_state import (
     ClusterState,
     Member,
     NoReport,
-    access_to,
     query_cluster,
+    query_own_cluster,
 )
 from kvnode.cli.upgrade.helm_release import Release, read_release, read_settings, routes_to_pods
 from kvnode.cli.upgrade.node_settings import NodeSettings, examine_on_host, load_settings
+from kvnode.cli.upgrade.peers import Handshake, try_credentials
 from kvnode.errors import DiskFailed, MustStop
 from kvnode.server.agent.settings import peer_address
 from kvnode.server.agent.startup.preflight import check_directory
+from kvnode.server.config import Config
 from kvnode.server.config.interfaces import outgoing_address
 from kvnode.server.config.invocation import ENTRY_POINT, Invocation
+from kvnode.server.config.loading import NO_DATA_DIR
 from kvnode.server.config.peer_port import may_be_private
 from kvnode.server.config.protections import is_loopback
 from kvnode.server.replication.ports import IdentityRecord
@@ -42,6 +45,8 @@ class Upgrade(NamedTuple):
     """None outside the chart's Job."""
     new_address: str = ""
     """The address that the node chooses for want of a default route, unless that is loopback."""
+    handshake: Handshake | None = None
+    """None unless the node is known to have peers, and its credentials are on this host."""
 
 
 def on_host(words: Sequence[str], access: ClusterAccess, *, stops_all: bool) -> Upgrade:
@@ -53,23 +58,26 @@ def on_host(words: Sequence[str], access: ClusterAccess, *, stops_all: bool) -> 
         None, doubts=["No node's settings were checked. Pass its configuration files or flags."]
     )
     if words:
-        flags, invocation = _parse_command(words)
-        node = examine_on_host(load_settings(flags, os.environ, invocation))
+        node = _read_settings(words)
     node, identity = _with_directory(node)
-    if node.config is not None:
-        access = access_to(node.config, access)
-    cluster = asyncio.run(query_cluster([access]))
+    cluster = asyncio.run(query_own_cluster(node.config, access))
     replaced = []
     if identity is not None and isinstance(cluster, ClusterState):
         replaced = [each for each in cluster.members if each.node_id == identity.node_id]
         if not replaced and any(each.node_id for each in cluster.members):
             cluster = NoReport(f"{identity.name} is not a member of the cluster that responded")
-    return Upgrade(node, cluster, replaced, stops_all, new_address=_new_address(node))
+    upgrade = Upgrade(node, cluster, replaced, stops_all)
+    if node.config is None or node.errors or node.host_errors:
+        return upgrade
+    upgrade = upgrade._replace(new_address=_new_address(node.config))
+    if identity is None or not identity.peers:
+        return upgrade
+    known = list(cluster.peer_addresses) if isinstance(cluster, ClusterState) else []
+    return upgrade._replace(handshake=asyncio.run(try_credentials(node.config, identity, known)))
 
 
-def _new_address(node: NodeSettings) -> str:
-    config = node.config
-    if config is None or node.errors or node.host_errors or may_be_private(config):
+def _new_address(config: Config) -> str:
+    if may_be_private(config):
         return ""
     host = peer_address(config).host
     is_chosen = host not in config.advertise and host not in config.bind
@@ -77,16 +85,21 @@ def _new_address(node: NodeSettings) -> str:
     return host if is_chosen and not has_route and not is_loopback(host) else ""
 
 
-def _parse_command(words: Sequence[str]) -> tuple[list[str], Invocation]:
+def _read_settings(words: Sequence[str]) -> NodeSettings:
     leading = list(takewhile(lambda word: not word.startswith("-"), words))
     flags = list(words[len(leading) :])
     match leading:
         case ["agent"]:  # a container's command
-            return flags, Invocation.of(ENTRY_POINT)
+            invocation = Invocation.of(ENTRY_POINT)
         case [program, "agent"]:
-            return flags, Invocation.of(os.path.basename(program))
+            invocation = Invocation.of(os.path.basename(program))
         case _:
-            return [*(f"--config-file={path(file)}" for file in leading), *flags], Invocation()
+            files = [f"--config-file={path(file)}" for file in leading]
+            return examine_on_host(load_settings([*files, *flags], os.environ, Invocation()))
+    node = examine_on_host(load_settings(flags, os.environ, invocation))
+    if node.config is not None and not (node.config.data_dir or node.config.dev):
+        return node._replace(errors=[*node.errors, NO_DATA_DIR])
+    return node
 
 
 def _with_directory(node: NodeSettings) -> tuple[NodeSettings, IdentityRecord | None]:

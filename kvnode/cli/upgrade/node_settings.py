@@ -10,12 +10,14 @@ from kvnode.server.agent.startup.preflight import (
     certificate_warnings,
     check_files,
     definition_problems,
+    peer_certificate_error,
     value_problems,
 )
 from kvnode.server.agent.startup.private_node import membership_problems
 from kvnode.server.config import Config
 from kvnode.server.config.invocation import Invocation
 from kvnode.server.config.loading import load_with_errors
+from kvnode.server.config.notices import Notice
 
 
 class NodeSettings(NamedTuple):
@@ -29,7 +31,9 @@ class NodeSettings(NamedTuple):
     """The node would exit with these on this host, because of its files or its network."""
     definition_errors: Sequence[str] = ()
     """The invalid services and checks. A node starts without them."""
-    warnings: Sequence[str] = ()
+    warnings: Sequence[Notice] = ()
+    certificate_error: str = ""
+    """Why peers would reject the node's certificate. A node without peers is not affected."""
     doubts: Sequence[str] = ()
     """Sentences about what could not be examined."""
 
@@ -45,9 +49,9 @@ def load_settings(
     config = loaded.config
     return NodeSettings(
         config,
-        [*filter(None, [config.startup_error]), *errors, *value_problems(config)],
+        [*errors, *value_problems(config)],
         definition_errors=definition_problems(loaded),
-        warnings=[notice.detail for notice in loaded.notices],
+        warnings=loaded.notices,
     )
 
 
@@ -61,5 +65,6 @@ def examine_on_host(settings: NodeSettings) -> NodeSettings:
     return settings._replace(
         errors=[*settings.errors, *membership_problems(config), *plain_port_problems(config)],
         host_errors=[*host.problems, *address_problems(config)],
-        warnings=[*settings.warnings, *certificate],
+        warnings=[*settings.warnings, *(Notice("certificate", each) for each in certificate)],
+        certificate_error=peer_certificate_error(config, host.leaf) if host.leaf else "",
     )

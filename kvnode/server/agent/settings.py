@@ -82,6 +82,7 @@ def peer_address(config: Config) -> Address:
 
     Raises:
         SettingError: ``--advertise`` is not an address, or is missing although the host needs it.
+        OSError: The host has no address yet.
     """
     given = config.advertise or _advertised_host(config.bind) or own_address(config)
     try:

@@ -43,6 +43,8 @@ class LoadedConfig(NamedTuple):
     """Services and checks from files."""
 
 
+NO_DATA_DIR = "--data-dir: required (or use --dev for a temporary node)"
+
 _NOT_SETTINGS = frozenset(
     "KVNODE_" + name
     for name in (
@@ -80,7 +82,7 @@ def load(
     """
     loaded, errors = load_with_errors(argv, environ, invocation)
     if not errors and not loaded.config.data_dir and not loaded.config.dev:
-        errors = ["--data-dir: required (or use --dev for a temporary node)"]
+        errors = [NO_DATA_DIR]
     if errors:
         raise SettingError("\n".join(errors))
     return loaded

@@ -77,3 +77,11 @@ def test_finalize_announces_nothing_that_an_old_member_prevents() -> None:
     refusal = {"/upgrade/finalize": (409, "kvnode-0 runs kvnode 0.10.0")}
     result = run_against(status(LEVEL_FLOOR, PREVIOUS, CURRENT) | refusal, "finalize")
     assert (result.exit_code, result.stderr) == (1, "kvnode: kvnode-0 runs kvnode 0.10.0\n")
+
+
+def test_finalize_describes_the_level_that_all_members_support() -> None:
+    """A new follower waits for this step while the leader still runs the previous release."""
+    raised = {"/upgrade/finalize": (200, {"level": LEVEL_FLOOR})}
+    result = run_against(status(LEVEL_FLOOR - 1, PREVIOUS, CURRENT) | raised, "finalize")
+    assert f"from {LEVEL_FLOOR - 1} to {LEVEL_FLOOR}." in result.stderr
+    assert "Step: The history erases values" in result.stderr

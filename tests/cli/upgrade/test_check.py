@@ -47,11 +47,14 @@ def test_flags_complete_the_files(tmp_path):
 @pytest.mark.parametrize(("program", "code"), [("/usr/bin/consul", 0), ("/usr/bin/kvnode", 1)])
 def test_program_in_a_command_line_selects_its_defaults(program, code):
     """Under Consul's name the node is an agent, which needs no default policy."""
-    assert check("--", program, "agent", "--acl-enabled", "--bind=127.0.0.1")[0] == code
+    assert (
+        check("--", program, "agent", "--acl-enabled", "--bind=127.0.0.1", "--data-dir=/none")[0]
+        == code
+    )
 
 
 def test_invalid_service_is_a_step():
-    code, output = check("--", "kvnode", "agent", '--hcl=service { port = "none" }')
+    code, output = check("--", "kvnode", "agent", "--dev", '--hcl=service { port = "none" }')
     assert (code, output.startswith("Step: The node would start")) == (0, True), output
 
 
@@ -98,3 +101,26 @@ def test_address_that_changes_is_named(tmp_path, monkeypatch, default, flags, is
     monkeypatch.setattr(interfaces, "source_address", lambda _: default)
     _, output = check(*data_of(tmp_path), "--client=0.0.0.0", *flags)
     assert ("will advertise 10.1.0.1" in output) is is_named
+
+
+def test_command_line_needs_a_data_directory_but_a_file_does_not():
+    assert "--data-dir: required" in check("--", "kvnode", "agent")[1]
+    assert check("--", "--log-level=info")[0] == 0
+
+
+def test_address_of_another_host_blocks():
+    code, output = check("--", "--bind=192.0.2.1")
+    assert (code, "cannot listen on 192.0.2.1" in output) == (1, True)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"/settings": (200, None), "/pods": (200, None)},
+        {"/settings": (200, [{"Name": "kvnode-1", "Settings": {"http_port": None}}])},
+        status(LEVEL_FLOOR),
+    ],
+)
+def test_odd_response_is_undecided(tmp_path, changes):
+    code, output = check(*data_of(tmp_path), node=SOUND | changes)
+    assert (code, "Undecided" in output) == (0, True)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvnode.cli.upgrade.lockouts import client_lockouts, peer_lockouts
+from kvnode.cli.upgrade.lockouts import client_lockouts, lowers_protection, peer_lockouts
 from kvnode.cli.upgrade.steps import steps_between
 from kvnode.server.config import Config
 
@@ -25,6 +25,11 @@ SECRET = "0123456789abcdef"
         ({}, WARN, ""),
         (DENY, DENY, ""),
         (DENY, {}, ""),
+        (DENY, DENY | {"acl_enable_key_list_policy": True}, "Tokens would lose access"),
+        (DENY | {"acl_protect_sessions": False}, DENY, ""),
+        ({"dns_port": 8600}, {"dns_port": -1}, "DNS clients"),
+        ({"dns_port": 8600}, {}, ""),
+        ({"datacenter": "dc1"}, {"datacenter": "dc2"}, "the datacenter dc1"),
         ({}, {"http_port": 8600}, "8500 would be locked out, because it closes"),
         ({"http_port": 0}, {"http_port": 0}, ""),
         ({}, CERTIFICATE, "changes to HTTPS"),
@@ -70,12 +75,20 @@ def test_peer_secret_may_be_one_step_apart(own, other):
         ({"tls_http": True, "tls_peers": "require"}, CERTIFICATE | {"tls_peers": "prefer"}, False),
         ({"tls_http": False, "tls_peers": "require"}, {}, False),
         ({"tls_http": True, "tls_peers": "prefer"}, {}, False),
+        ({"tls_peers": "require", "authenticates_peers": False}, CERTIFICATE, True),
+        ({"tls_peers": "prefer", "authenticates_peers": False}, CERTIFICATE, False),
         ({"tls_http": True, "tls_peers": "off"}, CERTIFICATE, True),
         ({"tls_http": True, "tls_peers": "off"}, CERTIFICATE | {"tls_peers": "prefer"}, False),
     ],
 )
 def test_peer_tls(other, settings, is_cut_off):
     assert bool(list(peer_lockouts([other], Config(**settings)))) is is_cut_off
+
+
+def test_only_explicit_settings_lower_the_protection():
+    assert lowers_protection(DENY, Config(acl_enabled=False, given=("acl_enabled",)))
+    assert not lowers_protection(DENY, Config(read_replica=True))
+    assert not lowers_protection(OPEN, Config())
 
 
 def test_only_the_steps_of_these_levels_and_settings_are_named():

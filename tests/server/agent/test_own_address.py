@@ -9,11 +9,13 @@ import pytest
 
 from kvnode.errors import SettingError
 from kvnode.server.agent.settings import peer_address
+from kvnode.server.agent.startup.preflight import address_problems
 from kvnode.server.config import Config, interfaces
 
 LOOPBACK = {"lo": "127.0.0.1"}
 ONE = LOOPBACK | {"eth0": "10.1.0.1"}
 TWO = ONE | {"eth1": "10.2.0.1"}
+DUAL = TWO | {"eth2": "fd00::1"}
 
 
 def advertised(monkeypatch, addresses, default="", **settings):
@@ -33,11 +35,12 @@ def advertised(monkeypatch, addresses, default="", **settings):
         (TWO, {"retry_join": ("localhost", "10.2.0.2")}, "10.2.0.1"),
         (TWO, {"retry_join": ("10.2.0.2",), "default": "10.1.0.1"}, "10.1.0.1"),
         (TWO, {"retry_join": ("127.0.0.1:1", "localhost:2")}, "127.0.0.1"),
-        (TWO, {"bootstrap_expect": 1}, "127.0.0.1"),
+        (DUAL, {"retry_join": ("fd00::2", "10.2.0.2")}, "10.2.0.1"),
+        (DUAL, {"retry_join": ("fd00::2",), "bind": "::"}, "fd00::1"),
         (TWO, {"bootstrap_expect": 3, "advertise": "n1.example"}, "n1.example"),
         (TWO, {"bootstrap_expect": 3, "bind": "10.2.0.1"}, "10.2.0.1"),
         (ONE, {"join_srv": "_raft._tcp.example"}, "10.1.0.1"),
-        (ONE, {"bootstrap_expect": 1}, "10.1.0.1"),
+        (ONE, {}, "10.1.0.1"),
         (LOOPBACK, {"bootstrap_expect": 3}, "127.0.0.1"),
     ],
 )
@@ -51,12 +54,27 @@ def test_address_is_chosen(monkeypatch, addresses, settings, expected):
         (TWO, {"bootstrap_expect": 3}),
         (TWO, {"join_srv": "_raft._tcp.example"}),
         (TWO, {"retry_join": ("10.9.0.9",)}),
-        (LOOPBACK, {"retry_join": ("10.9.0.9",)}),
+        (TWO, {"bootstrap_expect": 1, "client": "0.0.0.0"}),
     ],
 )
 def test_doubt_asks_for_advertise(monkeypatch, addresses, settings):
     with pytest.raises(SettingError, match="--advertise: required"):
         advertised(monkeypatch, addresses, **settings)
+
+
+@pytest.mark.parametrize(
+    "settings", [{"retry_join": ("10.9.0.9",)}, {"bind": "::", "bootstrap_expect": 3}]
+)
+def test_host_without_an_address_may_try_again(monkeypatch, settings):
+    """The unit restarts a node after an OSError, but not after a SettingError."""
+    with pytest.raises(OSError, match="--advertise: required"):
+        advertised(monkeypatch, LOOPBACK, **settings)
+
+
+def test_node_that_stays_on_loopback_needs_no_address(monkeypatch):
+    advertised(monkeypatch, TWO, bind="127.0.0.1")
+    assert address_problems(Config(bootstrap_expect=1)) == []
+    assert address_problems(Config(bootstrap_expect=1, client="0.0.0.0"))
 
 
 THREE_HOSTS = """

@@ -67,6 +67,9 @@ async def test_bad_upgrades_are_stopped_and_a_sound_one_passes(tmp_path: Path, f
             ([f"--tls-key-file={tmp_path}/missing"], "would not start on this host"),
             (["--node-name=renamed"], "belongs to the node named"),
             (["--peer-secret="], "its peer secret does not fit"),
+            ([f"{SECRET}x"], "the peer secrets differ"),
+            (["--tls-server-name=other.example"], "is not valid for other.example"),
+            (["--tls-http=false"], "changes to plain HTTP"),
             (["--tls-peers=off"], "require TLS from their peers"),
             (["--tls-verify-clients"], "unless they have a certificate"),
         ):
@@ -81,6 +84,7 @@ async def test_bad_upgrades_are_stopped_and_a_sound_one_passes(tmp_path: Path, f
         assert (code, list(remarks)) == (0, ["undecided"])
         assert "a token with operator:read" in remarks["undecided"]
         assert (await check(node, "--log-level=loud"))[0] == 1
+        assert (await check(node, f"{SECRET}x"))[0] == 1, "the handshake needs no token"
 
         assert node.stop() == 0
         node.environment = {}
@@ -88,8 +92,10 @@ async def test_bad_upgrades_are_stopped_and_a_sound_one_passes(tmp_path: Path, f
         await cluster.ready()
         assert await check(node, "--tls-verify-clients", token=token) == (0, {}), "not an upgrade"
 
-        for each in cluster.nodes:
+        for each in cluster.others(node):
             each.kill()
+        assert (await check(node, f"{SECRET}x"))[0] == 0, "only its own earlier process objects"
+        node.kill()
         code, remarks = await check(node, token=MANAGEMENT)
         assert (code, list(remarks)) == (0, ["undecided"])
         (node.data / "COPY").write_text("")

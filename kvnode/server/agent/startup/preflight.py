@@ -2,8 +2,10 @@
 
 import socket
 import time
+from contextlib import suppress
 from typing import NamedTuple
 
+from kvnode.common.net.addresses import listen_hosts
 from kvnode.common.tls.contexts import LeafCertificate, build
 from kvnode.common.tls.expiry import expiry_warning
 from kvnode.errors import BadRequest, CorruptLog, SettingError
@@ -15,7 +17,10 @@ from kvnode.server.agent.startup.stored_name import stored_record
 from kvnode.server.agent.tasks.configured_services import registration_of
 from kvnode.server.agent.tasks.security import peer_name_error, read_secrets, tls_files
 from kvnode.server.config import Config, LoadedConfig
+from kvnode.server.config.listeners import http_listeners
 from kvnode.server.config.notices import ConfigNotices
+from kvnode.server.config.peer_port import may_be_private
+from kvnode.server.config.protections import has_peer_tls, is_loopback
 from kvnode.server.replication.discovery.retry_join import parse_retry_join
 from kvnode.server.replication.disk.files import OsFileSystem
 from kvnode.server.replication.disk.identity import read_identity, require_usable
@@ -26,7 +31,7 @@ def value_problems(config: Config) -> list[str]:
     """Return an error for each invalid address and peer secret."""
     findings = ConfigNotices()
     if config.advertise:
-        with findings.collecting():
+        with findings.collecting(), suppress(OSError):  # ``address_problems`` reports that
             peer_address(config)
     if not config.peer_secret_file:
         with findings.collecting():
@@ -78,12 +83,40 @@ def check_files(config: Config) -> CheckedFiles:
 
 
 def address_problems(config: Config) -> list[str]:
-    """Return an error if the node could not choose its own address on this host."""
-    findings = ConfigNotices()
-    if not config.advertise:
-        with findings.collecting():
+    """Return an error for each address that the node could not choose or listen on, on this host."""
+    problems = []
+    try:
+        if not may_be_private(config):  # such a node stays on loopback unless it has remote members
             peer_address(config)
-    return findings.errors
+    except SettingError as error:
+        problems += (
+            [] if config.advertise else [str(error)]
+        )  # ``value_problems`` has the other case
+    except OSError as error:
+        problems.append(str(error))
+    listed = [config.bind, *(listener.hosts for listener in http_listeners(config))]
+    hosts = {host for each in listed for host in listen_hosts(each)}
+    for host in sorted(hosts - {"", "0.0.0.0", "::"}):
+        try:
+            family, kind, _, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)[0]
+            with socket.socket(family, kind) as probe:
+                probe.bind(address)
+        except OSError as error:
+            if not is_loopback(host):  # `localhost` may also resolve to an unavailable IPv6 address
+                problems.append(f"cannot listen on {host}: {error.strerror}")
+    return problems
+
+
+def peer_certificate_error(config: Config, leaf: LeafCertificate) -> str:
+    """Return why peers that connect to the node would reject its certificate, or an empty string."""
+    if not has_peer_tls(config):
+        return ""
+    now = time.time()
+    if not leaf.not_before <= now < min(leaf.not_after, leaf.ca_not_after):
+        return f"{config.tls_cert_file}: {expiry_warning(leaf, now)}"
+    with suppress(SettingError, OSError):
+        return peer_name_error(config, leaf, config.tls_server_name or peer_address(config).host)
+    return ""
 
 
 def check_directory(config: Config) -> IdentityRecord | None:
@@ -124,5 +157,5 @@ def _configured_peer_name(config: Config) -> str:
         return config.tls_server_name
     try:
         return peer_address(config).host
-    except SettingError:
-        return ""  # ``value_problems`` reports it
+    except SettingError, OSError:
+        return ""  # the checks above report it

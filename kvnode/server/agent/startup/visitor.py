@@ -69,17 +69,24 @@ async def discovered_addresses(config: Config) -> list[str]:
         await seeds.close()
 
 
-async def query(
+async def call(
     transport: TcpTransport, address: str, method: PeerMethod[Request, Response], request: Request
-) -> tuple[Hello, Response] | None:
-    """Call a method at an address. Return None if the call fails."""
+) -> tuple[Hello, Response]:
+    """Call a method at an address. Raises ``KvnodeError`` or ``TimeoutError`` if the call fails."""
 
     def start(done: Done[tuple[Hello, Response]]) -> None:
         call_address(transport, address, method, request, QUERY_TIMEOUT_S, done)
 
+    async with asyncio.timeout(2 * QUERY_TIMEOUT_S):
+        return await wait_for(start)
+
+
+async def query(
+    transport: TcpTransport, address: str, method: PeerMethod[Request, Response], request: Request
+) -> tuple[Hello, Response] | None:
+    """Call a method at an address. Return None if the call fails."""
     try:
-        async with asyncio.timeout(2 * QUERY_TIMEOUT_S):
-            return await wait_for(start)
+        return await call(transport, address, method, request)
     except KvnodeError, TimeoutError:
         return None
 

@@ -423,9 +423,10 @@ spec:
       - command:
         - sh
         - -c
-        - "kvnode operator upgrade check --helm-release \"$0\"\ncase $? in\n  0) exit 0 ;;\n  1) ;;\n  2) echo \"The image
-          is older than the chart. Change or remove image.tag and image.digest, or use its own chart.\" ;;\n  *) exit 1 ;;\nesac\necho
-          \"No pod was changed. If Helm now reports pending-rollback, roll back to the newer revision.\"\nexit 3\n"
+        - "kvnode operator upgrade check --helm-release \"$0\"\ncase $? in\n  0) exit 0 ;;\n  1) ;;\n  2) kvnode operator
+          upgrade check --help >/dev/null 2>&1 ||\n    echo \"The image is older than the chart. Change or remove image.tag
+          and image.digest, or use its own chart.\" ;;\n  *) exit 1 ;;\nesac\necho \"No pod was changed. If Helm now reports
+          pending-rollback, roll back to the newer revision.\"\nexit 3\n"
         - /etc/kvnode/settings
         env:
         - name: CONSUL_HTTP_TOKEN
