@@ -11,12 +11,14 @@ from typing import Final
 
 import pytest
 
+from tests.support.launcher import Launched
+
 _FILES_SHOWN: Final = 10
 
 
 def _cpu_seconds() -> float:
     """Return the CPU time of this process, and of the descendants that have been waited for."""
-    return sum(os.times()[:4])
+    return sum(os.times()[:4]) + Launched.ended_cpu_s
 
 
 class FileDurations:

@@ -34,7 +34,7 @@ IS_LINUX: Final = sys.platform == "linux"
 _PR_SET_PDEATHSIG: Final = 1
 _CLONE_NEWNS: Final = 0x00020000
 _CLONE_NEWNET: Final = 0x40000000
-_ANSWER_BYTES: Final = 16
+_ANSWER_BYTES: Final = 32
 _SHAPING: Final = ("PYTHON", "SSL_", "MALLOC_")
 """Prefixes of the variables that Python, its modules and the C library read at startup."""
 _READ: Final = (
@@ -53,8 +53,11 @@ _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 class Launched:
     """The part of ``subprocess.Popen`` that tests use, for a process forked by the launcher."""
 
+    ended_cpu_s = 0.0
+    """The CPU time of all such processes that have ended. ``os.times`` omits them."""
+
     def __init__(self, pid: int, end: int) -> None:
-        """``end`` is a socket on which the keeper sends the exit code."""
+        """``end`` is a socket on which the keeper sends the exit code and the CPU time."""
         self.pid = pid
         self.returncode: int | None = None
         self._end = end
@@ -91,7 +94,10 @@ class Launched:
                 with self._reading:
                     if self.returncode is None:
                         # A killed keeper sends nothing, and its node dies with it.
-                        self.returncode = int(os.read(self._end, _ANSWER_BYTES) or -signal.SIGKILL)
+                        answer = os.read(self._end, _ANSWER_BYTES).split()
+                        code, cpu_s = answer or (-signal.SIGKILL, 0)
+                        self.returncode = int(code)
+                        Launched.ended_cpu_s += float(cpu_s)
         return self.returncode
 
 
@@ -197,8 +203,9 @@ def _keep(order: dict[str, Any], log: int, end: int) -> bool:
     if pid:
         os.write(end, str(pid).encode())
         os.close(log)
-        _, status = os.waitpid(pid, 0)
-        os.write(end, str(os.waitstatus_to_exitcode(status)).encode())
+        _, status, usage = os.wait4(pid, 0)
+        cpu_s = usage.ru_utime + usage.ru_stime
+        os.write(end, f"{os.waitstatus_to_exitcode(status)} {cpu_s:.3f}".encode())
         os._exit(0)
     end_with_parent()
     os.setsid()
