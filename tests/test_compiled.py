@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.tiers import gate
+
 ROOT = Path(__file__).parent.parent
 HEADER = Path(sysconfig.get_path("include"), "Python.h")
 
@@ -64,15 +66,16 @@ def test_no_compiled_class_extends_an_interpreted_class_with_state(compiled: Pat
     assert set(run(compiled, "-c", LIST_BASES).split()) == {"Exception"}
 
 
-def test_simulator_traces_are_identical(compiled: Path) -> None:
+@pytest.mark.parametrize("seed", [1, 2, *gate(3, 4)])
+def test_simulator_traces_are_identical(compiled: Path, seed: int) -> None:
     """Every message, write and response of a simulated cluster contributes to its trace hash."""
 
     def traces(first: Path) -> list[str]:
-        result = run(first, "-m", "tests.suites.simulation.run", "--seed", "1", "--count", "4")
+        result = run(first, "-m", "tests.suites.simulation.run", "--seed", str(seed))
         return re.findall(r"seed \d+ held: .*trace_hash='\w+'", result)
 
     expected = traces(ROOT)
-    assert len(expected) == 4
+    assert len(expected) == 1
     assert traces(compiled) == expected
 
 

@@ -78,6 +78,7 @@ def test_scheduler_continues_after_its_leader_is_killed(programs: Programs) -> N
     assert len(set(programs.numbers)) == len(programs.numbers) > 1
 
 
+@pytest.mark.gate
 def test_raftos_program_keeps_its_data_when_the_leader_and_then_all_are_killed(
     programs: Programs,
 ) -> None:

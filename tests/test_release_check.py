@@ -193,7 +193,9 @@ def test_every_test_target_is_in_a_part(monkeypatch: pytest.MonkeyPatch) -> None
     everything = [*gate_parts(), *scheduled_parts()]
     assert len({each.name for each in everything}) == len(everything)
     commands = [command for each in everything for command in each.steps(1).values()]
-    targets = re.findall(r"(?m)^((?:test|check-|manual|tools)[a-z-]*):", (ROOT / "Makefile").read_text())
+    targets = re.findall(
+        r"(?m)^((?:test|check-|manual|tools|lint)[a-z-]*):", (ROOT / "Makefile").read_text()
+    )
     run = {command[1] for command in commands if command[0] == "make"}
     assert run == {*targets}
 
@@ -255,7 +257,7 @@ def test_new(case): ...
 def test_timed(): ...
 @mark.gate
 @mark.integration
-@mark.parametrize("case", [1, 2])
+@mark.parametrize("case", [1, 2, param(3, marks=mark.soak)])
 def test_moved(case): ...
 @mark.parametrize("case", [1, param(2, marks=mark.gate), param(3, marks=mark.soak)])
 def test_partly_moved(case): ...

@@ -18,6 +18,8 @@ Steps = dict[str, Command]
 PYTHON: Final = ".venv/bin/python"
 _TOOLS: Final = ("make", "tools")
 _DURATIONS: Final = "--durations=0 --durations-min=5"
+_CI_TARGETS: Final = ("tools", "check-ui", "manual", "lint", "test", "test-integration")
+_NOT_IN_CI: Final = "(gate and not soak or soak_sample)"
 _SEEDS_PER_STEP: Final = 125
 """An interruption loses the current step, which takes a few minutes."""
 _KUBERNETES_FILES_PER_STEP: Final = 2
@@ -38,7 +40,7 @@ class Part(NamedTuple):
 def gate_parts() -> list[Part]:
     """Return the parts that a release must pass, in the order in which they run."""
     return [
-        Part("ci", partial(_targets, ["check-ui", "manual", "tools", "test", "test-integration"])),
+        Part("ci", partial(_targets, _CI_TARGETS)),
         Part("not-in-ci", _not_in_ci, _TOOLS),
         Part("kubernetes", _kubernetes),
         Part("install", _gate_installations, ["make", "install"]),
@@ -62,14 +64,14 @@ def _targets(targets: Sequence[str], _seed: int) -> Steps:
 
 
 def _not_in_ci(_seed: int) -> Steps:
-    """Run the tests marked ``gate``, which include one case of each test that has only ``soak`` cases."""
+    """Run the tests marked ``gate``, and one case of each test that has only ``soak`` cases."""
     pytest = [PYTHON, "-m", "pytest", "-v", "--hypothesis-profile=whole", *_DURATIONS.split()]
     # As in `make test-integration`, there is one more worker than cores, and long files start first.
     workers = [f"-n{(os.cpu_count() or 1) + 1}", "--dist=loadfile", "--no-loadscope-reorder"]
     workers.append("--file-durations=build/durations/not-in-ci.tsv")
     return {
-        "parallel": [*pytest, *workers, "-m", "gate and not alone"],
-        "alone": [*pytest, "-m", "gate and alone"],
+        "parallel": [*pytest, *workers, "-m", f"{_NOT_IN_CI} and not alone"],
+        "alone": [*pytest, "-m", f"{_NOT_IN_CI} and alone"],
         "lowest": ["make", "test-lowest"],
     }
 

@@ -57,6 +57,7 @@ def check_load_balancer(directory: Path, port: int, admin: dict[str, str]) -> No
         print(application.status())
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 @pytest.mark.timeout(240)
 def test_pages_secure_three_hosts_and_replace_one(tmp_path: Path) -> None:

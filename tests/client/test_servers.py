@@ -359,6 +359,7 @@ def test_coroutine_callbacks_overlap_under_gevent(tmp_path: Path, address: str) 
     subprocess.run(command, cwd=tmp_path, check=True, timeout=HANG_S)
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_recipes_start_and_serve_during_an_outage(tmp_path: Path) -> None:
     python, names = install(tmp_path), ["gevent-preload", "uvicorn"]

@@ -45,6 +45,7 @@ def test_another_worker_takes_over_a_shared_node(tmp_path: Path) -> None:
         assert node.client.get("a").value == b"1"
 
 
+@pytest.mark.gate
 def test_frozen_application_loses_the_leadership(tmp_path: Path) -> None:
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
     no_elections = {"election_timeout_ms": 30_000}

@@ -22,18 +22,18 @@ def sized(name: str, regular: int, large: int) -> pytest.MarkDecorator:
 
 
 def mark_tests_outside_ci(items: list[pytest.Item]) -> None:
-    """Add the marker ``gate`` to the cases that the release gate runs instead of CI.
+    """Mark the cases that the release gate runs instead of CI.
 
-    These are the first case of a function that has only ``soak`` cases, and the cases beyond a function's
-    ``ci_cases``. CI runs every case that has neither marker. The tests that need Kubernetes or the
-    ecosystem are collected only by their own targets.
+    The first case of a function that has only ``soak`` cases gets ``soak_sample``, and the cases beyond a
+    function's ``ci_cases`` get ``gate``. The tests that need Kubernetes or the ecosystem are collected only
+    by their own targets.
     """
     functions: dict[str, list[pytest.Item]] = {}
     for item in items:
         functions.setdefault(item.nodeid.partition("[")[0], []).append(item)
     for cases in functions.values():
         if all(case.get_closest_marker("soak") for case in cases):
-            cases[0].add_marker(pytest.mark.gate)
+            cases[0].add_marker(pytest.mark.soak_sample)
         elif limit := cases[0].get_closest_marker("ci_cases"):
             _keep_in_ci(cases, *limit.args)
 

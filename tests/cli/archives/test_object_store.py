@@ -210,6 +210,7 @@ def proxy(
         yield started
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("command", "method"),
     [("save", "PUT"), ("inspect", "GET"), ("verify", "GET"), ("restore", "GET")],
@@ -239,6 +240,7 @@ def test_server_side_encryption_is_requested_only_if_configured(
     assert proxy.upload_headers[f"{header}-aws-kms-key-id"] == "alias/backups"
 
 
+@pytest.mark.gate
 def test_throttled_request_is_retried_until_the_timeout(run: Run, proxy: S3Proxy) -> None:
     for command in ("save", "verify"):
         proxy.slow_downs = 6  # the library gives up after five attempts
@@ -353,6 +355,7 @@ def test_private_ca_is_named_in_the_error_and_can_be_trusted(
     assert done.exit_code == 0, done.output
 
 
+@pytest.mark.gate
 def test_backup_and_restore_jobs_of_the_chart(
     private_ca: bytes, storage: tuple[str, Path], start: Callable[..., Agent], tmp_path: Path
 ) -> None:

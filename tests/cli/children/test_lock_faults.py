@@ -65,6 +65,7 @@ def sessions_of(kv, name):
     return [session.session_id for session in kv.sessions() if session.name == label]
 
 
+@pytest.mark.gate
 def test_holder_and_waiter_outlast_three_ttls(lock, kv):
     holder = lock("--ttl=4", "long", script="echo held; sleep 13; exit 7")
     assert holder.stdout.readline() == "held\n"
@@ -97,6 +98,7 @@ def test_suspended_holder_reports_one_loss_and_leaves_the_lock_delay(lock, kv):
     assert message.endswith("may be in its lock-delay")
 
 
+@pytest.mark.gate
 def test_waiter_gives_up_after_an_outage_of_one_ttl(lock, kv, follower):
     with kv.lock("outage"):
         waiter = lock("-v", "--ttl=3", "outage")
@@ -122,6 +124,7 @@ def test_failed_release_is_reported_and_keeps_the_exit_code(lock, follower):
     assert message.startswith("kvnode: the lock was not released")
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("limit", [1, 2])
 def test_release_fails_over_from_a_frozen_node(lock, kv, cluster, follower, limit):
     name = f"frozen-{limit}"
@@ -145,6 +148,7 @@ def limited(kv, node):
         kv.request("DELETE", "/limits/127.0.0.1")
 
 
+@pytest.mark.gate
 def test_semaphore_whose_release_times_out_destroys_its_session(lock, kv, follower):
     holder = lock("--ttl=60", "--limit=2", "delayed")
     assert holder.stdout.readline() == "held\n"

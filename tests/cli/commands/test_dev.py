@@ -208,6 +208,7 @@ def test_cluster_keeps_its_data_across_a_restart(cluster: tuple[str, ...], tmp_p
     eventually(printed_kept, "kv", "get", "k", *third)
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_dead_node_is_reported_and_the_others_continue(
     cluster: tuple[str, ...], tmp_path: Path
@@ -238,6 +239,7 @@ def test_dead_node_is_reported_and_the_others_continue(
     eventually(lambda done: done.stdout == "v", "kv", "get", "k", *third)
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_status_shows_the_leader_without_a_token(cluster: tuple[str, ...]) -> None:
     rules = ("--", "--acl-enabled", "--acl-default-policy=deny")
@@ -258,6 +260,7 @@ def node_pid(data_dir: Path) -> int:
     raise AssertionError(f"no process with {flag!r}")
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_nodes_do_not_outlive_a_killed_supervisor(cluster: tuple[str, ...], tmp_path: Path) -> None:
     """Linux signals the orphaned nodes, so that their ports are freed."""

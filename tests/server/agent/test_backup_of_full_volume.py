@@ -51,6 +51,7 @@ async def write_until_70_percent_full(cluster: Cluster, node: Node) -> dict[str,
     return stored
 
 
+@pytest.mark.gate
 async def test_backup_of_a_full_volume_restores_into_a_new_cluster(tmp_path: Path) -> None:
     first, second = str(tmp_path / "70.snap"), str(tmp_path / "100.snap")
     with ExitStack() as volumes:
@@ -95,6 +96,7 @@ async def test_backup_of_a_full_volume_restores_into_a_new_cluster(tmp_path: Pat
             assert new.events("restore_moving_keys")
 
 
+@pytest.mark.gate
 async def test_restore_that_outgrows_the_volume_fails_and_frees_its_space(tmp_path: Path) -> None:
     """The archive fits, because gzip halves hexadecimal text. The engine's LZ4 does not."""
     rng, path = Random(0), tmp_path / "large.snap"

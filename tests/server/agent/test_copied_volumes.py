@@ -320,6 +320,7 @@ async def test_old_volume_without_a_running_original_is_marked_and_rebuilt(
         await check_rebuilt(cluster, node, old_id)
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 async def test_process_that_has_lost_its_directory_does_not_mark_it_as_a_copy(
     tmp_path: Path,
@@ -344,6 +345,7 @@ async def test_process_that_has_lost_its_directory_does_not_mark_it_as_a_copy(
         assert not (node.data / "COPY").exists()
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 async def test_original_returns_after_a_copy_has_taken_its_seat(tmp_path: Path) -> None:
     async with running(cluster_nodes(tmp_path)) as cluster:
@@ -367,6 +369,7 @@ async def test_original_returns_after_a_copy_has_taken_its_seat(tmp_path: Path) 
         await check_rebuilt(cluster, original, copy.node_id)
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 async def test_rejected_volume_starts_once_its_marker_is_deleted_or_as_a_new_node(
     tmp_path: Path,

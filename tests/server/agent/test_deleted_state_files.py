@@ -34,6 +34,7 @@ async def test_server_that_inherits_its_acls_is_not_open_after_a_cleanup(tmp_pat
             assert response.status == 403
 
 
+@pytest.mark.gate
 async def test_tokens_and_registrations_are_restored_and_no_other_file_is_created(tmp_path):
     config = tmp_path / "services.json"
     config.write_text(json.dumps({"service": {"name": "configured"}}))

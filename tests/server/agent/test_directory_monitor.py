@@ -82,6 +82,7 @@ print(check.obstacle())
 """
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.integration
 @pytest.mark.skipif(bool(lacks_machines()), reason=lacks_machines() or "-")
 @pytest.mark.parametrize(
@@ -149,6 +150,7 @@ async def status(node) -> tuple[int, str]:
     return process.returncode, text.decode()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.integration
 @pytest.mark.parametrize(
     "pattern",
@@ -219,6 +221,7 @@ async def test_directory_that_was_moved_away_is_reported_and_not_restored(tmp_pa
         await cluster.until(is_healthy, "the status is healthy again")
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 async def test_idle_node_restores_its_emptied_directory(tmp_path):
     async with running_cluster(tmp_path, 1, flags=SMALL) as cluster:

@@ -182,6 +182,7 @@ def test_unapplied_restore_needs_no_space_for_a_second_copy_of_the_keys(
     assert outcome(killed) == outcome(data)
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_recovery_that_is_killed_at_any_step_ends_the_same(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -231,6 +232,7 @@ def start_old_version(data: Path) -> str:
     return ended.stderr
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.integration
 @pytest.mark.parametrize(
     ("name", "version"),

@@ -25,6 +25,7 @@ def test_part_of_the_file_limit_is_reserved_for_the_node(limit: int) -> None:
         assert others <= limit - min(limit // 2, 1024)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.integration
 @pytest.mark.parametrize("secure", [False, True], ids=["plain", "tls"])
 async def test_idle_clients_do_not_stop_a_node_with_few_files(tmp_path: Path, secure: bool) -> None:

@@ -69,6 +69,7 @@ async def test_a_follower_whose_volume_fills_up_stays_and_catches_up(tmp_path: P
         check_no_write_lost(writers, await cluster.dump(victim, "w/"))
 
 
+@pytest.mark.gate
 async def test_leader_with_a_nearly_full_volume_transfers_leadership(tmp_path: Path) -> None:
     async with small_volumes(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -80,6 +81,7 @@ async def test_leader_with_a_nearly_full_volume_transfers_leadership(tmp_path: P
         assert await cluster.get(leader, "k") == "v", "the node keeps participating"
 
 
+@pytest.mark.gate
 async def test_node_whose_write_fails_on_a_full_volume_waits_for_space(tmp_path: Path) -> None:
     """Usually a write fails before the next check, and the process restarts itself instead of exiting."""
     async with small_volumes(tmp_path) as cluster:
@@ -108,6 +110,7 @@ async def test_node_whose_write_fails_on_a_full_volume_waits_for_space(tmp_path:
         check_no_write_lost(writers, await cluster.dump(victim, "w/"))
 
 
+@pytest.mark.gate
 async def test_compactions_fit_into_the_reserve_of_a_small_volume(
     tmp_path: Path,
 ) -> None:

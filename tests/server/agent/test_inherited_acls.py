@@ -359,6 +359,7 @@ async def status_of(node: Node, method: str, path: str, token: str = "") -> int:
     return int((await node.request(method, path, token=token)).status)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.integration
 @pytest.mark.parametrize(
     ("version", "block"), [("", ""), (released.PREVIOUS, "acl { enabled = true }")]
@@ -420,6 +421,7 @@ async def test_agent_enforces_the_acls_of_its_servers(
         await nodes.until(is_open, "the agent follows a server without ACLs")
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 @pytest.mark.parametrize("version", ["", released.PREVIOUS])
 async def test_new_server_enforces_the_acls_of_its_cluster_until_they_are_rolled_back(
@@ -452,6 +454,7 @@ async def test_new_server_enforces_the_acls_of_its_cluster_until_they_are_rolled
         await nodes.until(lambda: not (new.data / FILE).exists(), "the server stops inheriting")
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 async def test_standby_serves_stale_reads_and_keeps_its_acls_when_promoted(tmp_path: Path) -> None:
     ports = free_ports(4)

@@ -13,6 +13,7 @@ FLAGS = ("--log-entries-max=200", "--write-buffer-bytes=1MiB", "--block-cache-by
 VALUES, VALUE_KIB = 70, 400
 
 
+@pytest.mark.gate
 async def test_entries_loaded_at_startup_are_freed_by_the_compaction(tmp_path):
     async with running_cluster(tmp_path, 1, flags=FLAGS) as cluster:
         await cluster.ready()

@@ -90,6 +90,7 @@ async def problem_of(cluster: Cluster, node: Node, part: str) -> str:
     return await cluster.until(find, f"{node.name} reports {part!r}", 3 * HANG_S)
 
 
+@pytest.mark.gate
 async def test_slow_agent_delays_neither_writes_nor_a_voter(tmp_path: Path) -> None:
     async with filled(tmp_path, 3) as cluster:
         leader = await cluster.leader()
@@ -124,6 +125,7 @@ async def test_slow_agent_delays_neither_writes_nor_a_voter(tmp_path: Path) -> N
             server.close()
 
 
+@pytest.mark.gate
 async def test_corrupt_voter_keeps_working_and_is_rebuilt_as_advised(tmp_path: Path) -> None:
     async with filled(tmp_path, 3, "--heal-corruption", "--scrub-interval-s=3") as cluster:
         victim = cluster.nodes[2]
@@ -147,6 +149,7 @@ async def test_corrupt_voter_keeps_working_and_is_rebuilt_as_advised(tmp_path: P
         assert victim.events("old_data_removed")
 
 
+@pytest.mark.gate
 async def test_agent_rejoins_after_a_recovery_once_its_copy_is_deleted(tmp_path: Path) -> None:
     async with filled(tmp_path, 1) as cluster:
         server, agent = cluster.nodes[0], add_agent(cluster, tmp_path)

@@ -80,6 +80,7 @@ async def test_server_ignores_leave_on_terminate(tmp_path: Path) -> None:
         assert not nodes[1].events("left_cluster")
 
 
+@pytest.mark.gate
 async def test_dead_agent_fails_serf_health_before_its_sessions_end(tmp_path: Path) -> None:
     flags = ("--node-unreachable-s=2", "--node-failure-s=600")
     async with running(server_and_agent(tmp_path, *flags)) as cluster:
@@ -98,6 +99,7 @@ async def test_dead_agent_fails_serf_health_before_its_sessions_end(tmp_path: Pa
         await wait_for(cluster, "health/state/critical", "CheckID")
 
 
+@pytest.mark.gate
 async def test_agent_restores_its_services_after_it_was_down_for_too_long(tmp_path: Path) -> None:
     async with running(server_and_agent(tmp_path, "--read-replica-grace-s=3")) as cluster:
         agent = cluster.nodes[1]

@@ -39,6 +39,7 @@ async def put(cluster: Cluster, node: Node, key: str, value: bytes) -> bool:
         return await response.read() == b"true"
 
 
+@pytest.mark.gate
 async def test_short_leader_rejects_no_write_and_keeps_the_history(tmp_path: Path) -> None:
     async with unequal(tmp_path, 64) as cluster:
         leader = await cluster.leader()
@@ -58,6 +59,7 @@ async def test_short_leader_rejects_no_write_and_keeps_the_history(tmp_path: Pat
             assert await text_of(cluster, node, "/kv/config?history") == history
 
 
+@pytest.mark.gate
 @SIZES
 async def test_small_server_survives_large_writes_and_heals_after_deletes(
     tmp_path: Path, mib: int

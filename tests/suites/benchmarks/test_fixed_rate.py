@@ -33,6 +33,7 @@ def assert_complete(outcome):
     assert {row.figure for row in TABLES[outcome.suite].rows} <= set(outcome.figures)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("suite", "system"), [("fleet", Kvnode), ("fleet-address", LoadBalancedKvnode)]
 )
@@ -42,6 +43,7 @@ def test_fleet_rests_and_is_deployed(suite, system, tmp_path):
     assert_complete(run_fleet(suite, partial(single_node, system), tmp_path, fleet, seconds=0.1))
 
 
+@pytest.mark.gate
 def test_mix_runs_alone_and_with_each_background_operation(tmp_path):
     selected = paces([400])
     with running(partial(single_node, Kvnode), tmp_path) as cluster:
@@ -58,6 +60,7 @@ def test_clients_contend_for_one_lock(tmp_path):
     assert_complete(outcome)
 
 
+@pytest.mark.gate
 @pytest.mark.timeout(300)
 def test_every_operation_is_measured_beside_its_reference(tmp_path, monkeypatch):
     monkeypatch.setenv("CONSUL_BIN", str(find_consul()))

@@ -146,6 +146,7 @@ def harness(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     signal.signal(signal.SIGTERM, handler)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.integration
 @pytest.mark.usefixtures("harness")
 @pytest.mark.parametrize("first", TINY_RUNS)
@@ -173,6 +174,7 @@ def test_script_starts_from_any_directory(file: Path, tmp_path: Path) -> None:
     assert output.startswith("usage: ")
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 @pytest.mark.usefixtures("harness")
 def test_memory_script_fails_above_its_limit_and_without_a_verdict(tmp_path, monkeypatch) -> None:

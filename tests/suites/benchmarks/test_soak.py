@@ -17,6 +17,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.skipif(bool(WHY), reason=WHY 
 ONE_ROUND = ["--minutes=0", "--faults=no-network", "--volume-mib=256"]
 
 
+@pytest.mark.gate
 def test_script_completes_a_round(tmp_path, capsys):
     assert soak.main([*ONE_ROUND, f"--data-dir={tmp_path}"], PATIENT) == 0
     assert "| no-network leader |" in capsys.readouterr().out

@@ -66,6 +66,7 @@ async def denials(node: Node, since: str) -> tuple[int, dict[str, Any]]:
     return done.returncode, json.loads(done.stdout)
 
 
+@pytest.mark.gate
 async def test_acls_are_enabled_without_denying_a_write(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:
         await cluster.ready()
@@ -108,6 +109,7 @@ async def test_acls_are_enabled_without_denying_a_write(tmp_path: Path) -> None:
             assert response.status == 403
 
 
+@pytest.mark.gate
 async def test_acls_are_rolled_back_by_removing_their_settings(tmp_path: Path) -> None:
     """The servers began without ACL settings, so each could have inherited those of the others."""
     async with running_cluster(tmp_path, flags=["--dns-port=-1"]) as cluster:

@@ -43,6 +43,7 @@ async def await_no_ready_server(cluster: Cluster, directory: Path) -> None:
     )
 
 
+@pytest.mark.gate
 async def test_reads_and_renewals_succeed_while_all_disks_hang(tmp_path: Path) -> None:
     async with behind_haproxy(tmp_path) as (cluster, balancer):
         session = (await balancer.request("PUT", "/v1/session/create", '{"TTL": "60s"}')).json["ID"]

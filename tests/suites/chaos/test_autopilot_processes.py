@@ -28,6 +28,7 @@ async def names(cluster: Cluster, node: Node) -> list[str]:
     return sorted(member["Node"] for member in await cluster.members(node))
 
 
+@pytest.mark.gate
 async def test_dead_server_is_removed_and_rejoins_as_a_new_member(tmp_path: Path) -> None:
     flags = [f"--dead-server-grace-s={GRACE_S}", *LONG_TIMEOUTS]
     async with running_cluster(tmp_path, 4, flags=flags) as cluster:
@@ -86,6 +87,7 @@ async def _failed(cluster: Cluster, observer: Node, name: str) -> bool:
     return servers[name]["NodeStatus"] == "failed"
 
 
+@pytest.mark.gate
 async def test_configuration_and_events_survive_killing_all_nodes(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:
         await cluster.ready()

@@ -31,6 +31,7 @@ async def bench_while_killing(cluster: Cluster, node: Node) -> dict[str, Any]:
     return json.loads(stdout)
 
 
+@pytest.mark.gate
 @sized("failovers", 1, 20)
 async def test_bench_verifies_all_writes_after_the_leader_is_killed(
     tmp_path: Path, failovers: int

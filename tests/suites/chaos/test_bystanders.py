@@ -57,6 +57,7 @@ async def conflict_is_reported(cluster: Cluster, node: Node) -> str:
     return await cluster.until(status, f"{node.name} reports the conflict")
 
 
+@pytest.mark.gate
 async def test_staging_copy_at_the_address_of_an_agent_stops_no_server(tmp_path: Path) -> None:
     nodes = *servers, agent = with_agent(tmp_path)
     staging = Node(servers[2].name, tmp_path / "staging", *free_ports(2), FLAGS)
@@ -82,6 +83,7 @@ async def test_staging_copy_at_the_address_of_an_agent_stops_no_server(tmp_path:
         check_no_write_lost(writers, await cluster.dump(servers[0], "w/"))
 
 
+@pytest.mark.gate
 async def test_wrong_stop_is_cleared_once_the_other_cluster_is_down(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, flags=FLAGS) as cluster:
         *others, recovered = cluster.nodes

@@ -50,6 +50,7 @@ async def caught_up(readers: Sequence[Reader], cluster: Cluster) -> None:
     await cluster.until(done, "every reader has the final change")
 
 
+@pytest.mark.gate
 @sized("kills", 3, 20)
 async def test_readers_see_every_change_once_and_in_order(tmp_path: Path, kills: int) -> None:
     """Covers RC-65 and the delivery guarantees of the change feed."""

@@ -21,6 +21,7 @@ pytestmark = [
 YEAR_S = 365.25 * 86400
 
 
+@pytest.mark.gate
 async def test_clocks_that_jump_by_years_cause_no_election(tmp_path: Path) -> None:
     """Timeouts, leases and deadlines use the monotonic clock (RC-61)."""
     async with sandbox_cluster(tmp_path, flags=LONG_TIMEOUTS, fake_clock=True) as cluster:

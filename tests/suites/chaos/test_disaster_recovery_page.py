@@ -172,6 +172,7 @@ class Operator:
         assert [each["Node"]["Node"] for each in found] == ["a1"]
 
 
+@pytest.mark.gate
 @with_both_timers
 async def test_page_recovers_from_a_survivor_and_from_a_backup(
     tmp_path: Path, timers: dict[str, int]
@@ -240,6 +241,7 @@ async def test_page_recovers_from_a_survivor_and_from_a_backup(
         assert await operator.fencing_token("a1", "other-lock") > lost_token
 
 
+@pytest.mark.gate
 @with_both_timers
 async def test_page_restores_a_volume_snapshot_while_the_agent_runs(
     tmp_path: Path, timers: dict[str, int]
@@ -259,6 +261,7 @@ async def test_page_restores_a_volume_snapshot_while_the_agent_runs(
         assert await operator.fencing_token("a1", "lock") > undone_token
 
 
+@pytest.mark.gate
 async def test_page_recovers_the_quarantined_copy_of_an_agent(tmp_path: Path) -> None:
     nodes = *servers, a1 = machines(tmp_path, {"read_replica_grace_s": SHORT_S})
     async with running(nodes, ssl.create_default_context(cafile=tmp_path / "ca.crt")) as cluster:

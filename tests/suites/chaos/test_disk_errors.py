@@ -55,6 +55,7 @@ async def test_failed_sync_stops_the_node_and_is_never_retried(tmp_path: Path) -
             await check_everything(cluster, writers, f"{role}/")
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("number", [6, 20, *soak(1, 13)])
 async def test_node_killed_at_a_sync_during_first_start_recovers(
     tmp_path: Path, number: int
@@ -77,6 +78,7 @@ async def test_node_killed_at_a_sync_during_first_start_recovers(
         check_logs(cluster)
 
 
+@pytest.mark.gate
 @sized("rounds", 1, 10)
 async def test_killing_all_nodes_at_random_syncs_loses_nothing(tmp_path: Path, rounds: int) -> None:
     """Each node is killed at a different sync while writes are in flight (RC-1)."""

@@ -87,6 +87,7 @@ async def test_counter_is_exact_while_leaders_are_killed(tmp_path: Path, kills: 
     assert Counting.uncertain_retries, "no write was retried, so the run proves nothing"
 
 
+@pytest.mark.gate
 @sized("kills", 2, 10)
 async def test_no_key_expires_early_while_leaders_are_killed(tmp_path: Path, kills: int) -> None:
     """Each new leader restarts the TTL, so keys may expire late but never early."""

@@ -20,6 +20,7 @@ FINAL = "the end"
 PROGRAM = "echo $FIRST = $SECOND; trap 'exit 0' TERM; while :; do sleep 0.1; done"
 
 
+@pytest.mark.gate
 async def test_configuration_updates_are_atomic_while_nodes_are_killed(tmp_path: Path) -> None:
     """Two keys are always written together, so no reader may see them with different values."""
     folder, out = tmp_path / "folder", tmp_path / "out"

@@ -38,6 +38,7 @@ async def write_short_keys(cluster: Cluster, node: Node, prefix: str, count: int
     await asyncio.gather(*(client() for _ in range(CLIENTS)))
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     "released", [(), *soak((0, 2), (1,))], ids=["today's", "old leader", "old follower"]
 )
@@ -121,6 +122,7 @@ async def cluster_with_stuck_follower(
         yield cluster, leader, picky
 
 
+@pytest.mark.gate
 async def test_snapshot_skips_an_entry_that_a_follower_always_rejects(tmp_path: Path) -> None:
     async with cluster_with_stuck_follower(tmp_path, "refuse_poison") as (cluster, leader, picky):
 

@@ -70,6 +70,7 @@ async def test_nearly_full_volumes_reject_writes_and_serve_other_requests(tmp_pa
         check_logs(cluster)
 
 
+@pytest.mark.gate
 async def test_clients_filling_the_volume_never_crash_a_node(
     tmp_path: Path,
 ) -> None:

@@ -21,6 +21,7 @@ LONG_QUORUM_WAIT = ["--majority-wait-s=600", *LONG_TIMEOUTS]
 """A node that wrongly waits for the quorum outlasts every deadline of the test."""
 
 
+@pytest.mark.gate
 async def test_a_node_is_restarted_while_another_is_down(tmp_path: Path) -> None:
     """The leader is restarted in the way that the controller of a ``Parallel`` StatefulSet does it."""
     async with running_cluster(tmp_path, flags=LONG_QUORUM_WAIT) as cluster:
@@ -46,6 +47,7 @@ async def test_a_node_is_restarted_while_another_is_down(tmp_path: Path) -> None
         check_no_write_lost(writers, await cluster.dump(staying, "w/"))
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("dead", [0, 1])
 async def test_nodes_stopped_together_do_not_wait_for_each_other(tmp_path: Path, dead: int) -> None:
     async with running_cluster(tmp_path, flags=LONG_QUORUM_WAIT) as cluster:
@@ -59,6 +61,7 @@ async def test_nodes_stopped_together_do_not_wait_for_each_other(tmp_path: Path,
         assert not cluster.events("majority_not_reached")
 
 
+@pytest.mark.gate
 async def test_sigint_or_second_signal_skips_the_wait_for_quorum(tmp_path: Path) -> None:
     """SIGINT shuts down gracefully without waiting. A second signal after SIGTERM forces an exit."""
     async with running_cluster(tmp_path, flags=LONG_QUORUM_WAIT) as cluster:

@@ -84,6 +84,7 @@ async def test_a_wiped_voter_is_replaced_through_a_learner(tmp_path: Path) -> No
         assert await cluster.get(victim, "after") == "1"
 
 
+@pytest.mark.gate
 async def test_an_old_volume_of_a_removed_member_comes_back_as_a_new_incarnation(
     tmp_path: Path,
 ) -> None:
@@ -112,6 +113,7 @@ async def test_an_old_volume_of_a_removed_member_comes_back_as_a_new_incarnation
         assert await cluster.highest_term() == before
 
 
+@pytest.mark.gate
 async def test_rolled_back_volume_is_detected_after_all_nodes_restart(
     tmp_path: Path,
 ) -> None:
@@ -148,6 +150,7 @@ async def test_rolled_back_volume_is_detected_after_all_nodes_restart(
         await victim.exited()
 
 
+@pytest.mark.gate
 async def test_a_live_member_that_is_removed_stops_with_a_clear_status(tmp_path: Path) -> None:
     """The node learns of its removal, exits with an error and does not rejoin (RC-47)."""
     async with running_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:
@@ -160,6 +163,7 @@ async def test_a_live_member_that_is_removed_stops_with_a_clear_status(tmp_path:
         await cluster.write(leader, "two", "2")
 
 
+@pytest.mark.gate
 async def test_leave_removes_the_node_and_exits_cleanly(tmp_path: Path) -> None:
     """The leader gets ``PUT /v1/agent/leave``. After a restart it joins as a new member."""
     async with running_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:

@@ -10,6 +10,7 @@ pytestmark = pytest.mark.integration
 TTL_S = 8
 
 
+@pytest.mark.gate
 async def test_key_expires_although_no_leader_lasts_for_its_ttl(tmp_path):
     async with running_cluster(tmp_path) as cluster:
         await cluster.ready()

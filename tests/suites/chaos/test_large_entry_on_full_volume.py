@@ -79,6 +79,7 @@ async def fill(cluster: FullCluster, share: float) -> None:
         samples.append(fullness(first))
 
 
+@pytest.mark.gate
 @sized("mib", 32, 1024)
 @pytest.mark.parametrize("behavior", ["release", *soak("delete")])
 async def test_session_that_holds_most_of_the_volume_ends(
@@ -112,6 +113,7 @@ async def test_session_that_holds_most_of_the_volume_ends(
         assert [len(node.events("node_started")) for node in cluster.nodes] == [1, 1, 2]
 
 
+@pytest.mark.gate
 @sized("mib", 32, 1024)
 async def test_copies_cannot_fill_the_volume(tmp_path: Path, mib: int) -> None:
     """A tree that does not fit twice is copied, and then a large key thousands of times concurrently."""
@@ -136,6 +138,7 @@ async def test_copies_cannot_fill_the_volume(tmp_path: Path, mib: int) -> None:
         assert not node.events("waiting_for_room")
 
 
+@pytest.mark.gate
 @sized("mib", 32, 1024)
 async def test_many_short_entries_rewrite_all_keys(tmp_path: Path, mib: int) -> None:
     """Each key is locked with ``keep`` by a session of its own, and then all sessions end concurrently."""

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.integration
 TIMEOUT = aiohttp.ClientTimeout(total=90)
 
 
+@pytest.mark.gate
 async def test_many_large_responses_are_forwarded_by_a_follower(tmp_path: Path) -> None:
     """Each transaction writes, and reads close to the limit. Together they exceed the send buffer."""
     async with running_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:
@@ -42,6 +43,7 @@ async def test_many_large_responses_are_forwarded_by_a_follower(tmp_path: Path) 
         assert cluster.events("peer_lost", "protocol_violated") == lost
 
 
+@pytest.mark.gate
 async def test_write_too_large_for_a_frame_is_rejected_without_a_crash(tmp_path: Path) -> None:
     """Combines the largest value and the longest key that the settings allow."""
     flags = ["--value-bytes-max=8MiB", "--key-bytes-max=64KiB", "--url-bytes-max=128KiB"]

@@ -37,6 +37,7 @@ async def force_leave(cluster: Cluster, node: Node) -> None:
     await cluster.until(is_removed, f"{node.name} is removed")
 
 
+@pytest.mark.gate
 @pytest.mark.interpreted
 async def test_replica_rejoins_after_its_removal_was_forgotten(tmp_path: Path) -> None:
     server, replica, other = nodes = server_and_replicas(tmp_path, 2)
@@ -53,6 +54,7 @@ async def test_replica_rejoins_after_its_removal_was_forgotten(tmp_path: Path) -
         assert "no longer lists" in replica.events("node_must_stop")[0]["error"]
 
 
+@pytest.mark.gate
 @pytest.mark.interpreted
 async def test_server_reports_that_its_removal_was_forgotten(tmp_path: Path) -> None:
     first, server, other = nodes = server_and_replicas(tmp_path, 2)
@@ -87,6 +89,7 @@ async def test_server_reports_that_its_removal_was_forgotten(tmp_path: Path) -> 
         assert await cluster.get(server, "key") == "new"
 
 
+@pytest.mark.gate
 async def test_recover_warns_about_a_replica_that_never_caught_up(tmp_path: Path) -> None:
     server, replica = nodes = server_and_replicas(tmp_path, 1, *LONG_TIMEOUTS)
 
@@ -126,6 +129,7 @@ async def test_recover_warns_about_a_replica_that_never_caught_up(tmp_path: Path
         assert (report["has_caught_up"], report["quarantined_copies"]) == (False, [str(copy)])
 
 
+@pytest.mark.gate
 async def test_dead_replica_stays_until_force_leave_and_then_leaves_no_metrics(
     tmp_path: Path,
 ) -> None:
@@ -155,6 +159,7 @@ async def test_dead_replica_stays_until_force_leave_and_then_leaves_no_metrics(
         assert f'kvnode_peer_bytes_out_total{{peer="{other.node_id}"}}'.encode() in metrics
 
 
+@pytest.mark.gate
 async def test_dead_server_is_unhealthy_among_the_servers_only(tmp_path: Path) -> None:
     async with running(cluster_nodes(tmp_path, 3)) as cluster:
         await cluster.ready()

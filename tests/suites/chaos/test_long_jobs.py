@@ -115,6 +115,7 @@ async def test_backup_that_cannot_fit_is_cancelled_and_writes_continue(server: S
         await server.overwrite(number * 37 % KEYS)
 
 
+@pytest.mark.gate
 @sized("mib", 128, 1024)
 async def test_purge_waits_for_a_backup_and_finishes_after_a_restart(server: Server) -> None:
     cluster = server.cluster

@@ -136,6 +136,7 @@ def test_power_cut_loses_only_unsynced_data(tmp_path: Path) -> None:
         assert lost, "unsynced file contents survived the power cut"
 
 
+@pytest.mark.gate
 @needs_volumes
 def test_volume_can_be_filled_and_freed(tmp_path: Path) -> None:
     with open_sandbox(tmp_path, 1) as sandbox:
@@ -147,6 +148,7 @@ def test_volume_can_be_filled_and_freed(tmp_path: Path) -> None:
         assert volume.free_bytes() == empty
 
 
+@pytest.mark.gate
 @needs_volumes
 def test_nothing_is_left_when_the_test_itself_is_killed(tmp_path: Path) -> None:
     """Namespaces, mounts and processes all disappear with the test process."""

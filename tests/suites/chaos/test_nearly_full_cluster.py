@@ -25,6 +25,7 @@ WHY = lacks_volumes()
 pytestmark = [pytest.mark.integration, pytest.mark.skipif(bool(WHY), reason=WHY or "-")]
 
 
+@pytest.mark.gate
 @sized("mib", 32, 1024)
 @pytest.mark.parametrize("kind", ["random", *soak("json")])
 async def test_cluster_on_nearly_full_volumes_heals_itself(

@@ -15,6 +15,7 @@ pytestmark = [
 ]
 
 
+@pytest.mark.gate
 async def test_two_nodes_that_move_while_disconnected_find_each_other(tmp_path: Path) -> None:
     """Each knows only the other's old address, and learns the new one from the third node."""
     async with sandbox_cluster(tmp_path) as cluster:

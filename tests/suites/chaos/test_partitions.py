@@ -113,6 +113,7 @@ async def test_partitioned_leader_serves_no_linearizable_read_and_acknowledges_n
         check_logs(cluster)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("is_partial", [False, True], ids=["isolated", "cut from the leader"])
 async def test_partitioned_follower_does_not_raise_the_term(
     tmp_path: Path, is_partial: bool
@@ -146,6 +147,7 @@ async def test_partitioned_follower_does_not_raise_the_term(
         check_logs(cluster)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("heard", [True, False])
 async def test_leader_behind_a_one_way_partition_is_replaced(tmp_path: Path, heard: bool) -> None:
     """A leader that cannot receive steps down, and one that cannot send is deposed (RC-17)."""
@@ -182,6 +184,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.gate
 async def test_client_fails_over_when_its_node_becomes_unreachable(tmp_path: Path) -> None:
     """The keep-alive connection is never closed, but a write must not spend its whole timeout on it."""
     async with sandbox_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:

@@ -56,6 +56,7 @@ async def test_a_power_cut_of_all_nodes_loses_nothing_acknowledged(
         check_logs(cluster)
 
 
+@pytest.mark.gate
 @sized("rounds", 2, 12)
 async def test_crashes_during_a_burst_of_large_values_lose_nothing_acknowledged(
     tmp_path: Path, rounds: int
@@ -88,6 +89,7 @@ async def test_crashes_during_a_burst_of_large_values_lose_nothing_acknowledged(
         check_logs(cluster)
 
 
+@pytest.mark.gate
 async def test_power_cut_of_the_leader_loses_nothing_acknowledged(tmp_path: Path) -> None:
     async with sandbox_cluster(tmp_path, volume_mib=64) as cluster:
         await healthy(cluster)

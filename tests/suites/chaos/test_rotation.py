@@ -32,6 +32,7 @@ def make(directory: Path, scheme: str) -> tuple[list[Node], list[Material]]:
     return nodes, materials
 
 
+@pytest.mark.gate
 async def test_credentials_are_rotated_without_a_failed_write(tmp_path: Path) -> None:
     nodes, materials = make(tmp_path, "https")
     for node, material in zip(nodes, materials, strict=True):
@@ -88,6 +89,7 @@ async def check_old_credentials_are_rejected(
     await cluster.ready()
 
 
+@pytest.mark.gate
 async def test_tls_and_peer_secret_are_enabled_by_rolling_restart(tmp_path: Path) -> None:
     """There is no outage, because two nodes can communicate at every step."""
     nodes, materials = make(tmp_path, "http")

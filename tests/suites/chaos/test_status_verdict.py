@@ -158,6 +158,7 @@ CASES = {
 REGULAR = ("load", "old key", "cut followers", "full disk")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", [*REGULAR, *soak(*(n for n in CASES if n not in REGULAR))])
 async def test_verdict_is_true(tmp_path: Path, name: str) -> None:
     case = CASES[name]
@@ -188,6 +189,7 @@ async def test_oracle_detects_a_false_verdict(
             await Oracle(cluster, patience_s=20).check(case.fault, case.verdict)
 
 
+@pytest.mark.gate
 async def test_command_of_the_previous_release_finds_the_cluster_healthy(tmp_path: Path) -> None:
     async with secured_cluster(tmp_path) as cluster:
 

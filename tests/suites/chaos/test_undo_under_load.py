@@ -49,6 +49,7 @@ async def state(kv: KvnodeClient, prefix: str) -> dict[str, tuple[bytes, int, st
     return {name: (p.value, p.flags, p.ttl) for name, p in (await kv.source(prefix)).pairs.items()}
 
 
+@pytest.mark.gate
 @sized("keys", 60, 50_000)
 async def test_accidents_are_undone_without_an_election(tmp_path: Path, keys: int) -> None:
     is_full = keys > 5000

@@ -67,6 +67,7 @@ def environment(directory: Path, lacks: tuple[str, ...]) -> dict[str, str]:
     return {"LD_PRELOAD": str(library), "PYTHONPATH": path}
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     "lacks", [(), ("NO_LOCKS",), ("NO_LINKS",)], ids=["local", "no file locks", "no hard links"]
 )

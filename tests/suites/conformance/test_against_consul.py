@@ -131,6 +131,7 @@ def requests(seed: int, count: int) -> Iterator[tuple[str, str, bytes]]:
                 yield (*rng.choice(odd), b"")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", [0, 1, *soak(*range(2, 4))])
 async def test_random_requests_get_the_same_responses(consul: Wire, ours: Wire, seed: int) -> None:
     sides = [Side(Wire(consul.host, consul.port)), Side(ours)]

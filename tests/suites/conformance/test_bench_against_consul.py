@@ -12,6 +12,7 @@ from tests.support.waiting import HANG_S
 pytestmark = pytest.mark.integration
 
 
+@pytest.mark.gate
 def test_capacity_search_with_the_production_mix_is_verified(tmp_path):
     options = "--mix=production --find-capacity --max-rate=100 --threshold=p50<30s"
     options += " -d 2 -c 4 --keys=20 --seed=1 --verify -o json"

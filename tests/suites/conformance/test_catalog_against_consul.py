@@ -28,6 +28,7 @@ def consuls_indexes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Feature.FORMER_OWNER_INDEX, "level", LEVEL + 1)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.usefixtures("consuls_indexes")
 @pytest.mark.parametrize("seed", [0, 1, *soak(*range(2, 4))])
 async def test_random_registrations_get_the_same_responses(
@@ -46,6 +47,7 @@ async def test_random_registrations_get_the_same_responses(
     assert not differences, f"{len(differences)} differences\n" + "\n".join(differences[:5])
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.usefixtures("consuls_indexes")
 @pytest.mark.parametrize("seed", range(2))
 async def test_random_transactions_get_the_same_responses(
@@ -64,6 +66,7 @@ async def test_random_transactions_get_the_same_responses(
     assert not differences, f"{len(differences)} differences\n" + "\n".join(differences[:5])
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", [0, 1, *soak(*range(2, 4))])
 async def test_random_agent_requests_get_the_same_responses(
     consul: Wire, ours: Wire, seed: int

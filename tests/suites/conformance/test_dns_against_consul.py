@@ -211,6 +211,7 @@ def consul_settings(request: pytest.FixtureRequest) -> dict[str, Any]:
     return OPTIONS[request.param] | {"node_id": "ffffffff-1111-4111-8111-111111111111"}
 
 
+@pytest.mark.ci_cases(1)
 async def test_random_queries_get_the_same_answers(
     consul: Wire, ours: Wire, consul_settings: dict[str, Any]
 ) -> None:

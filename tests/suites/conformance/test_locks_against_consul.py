@@ -168,6 +168,7 @@ def requests(seed: int, count: int) -> Iterator[tuple[str, str, str]]:
                 yield "GET", "/v1/kv/?recurse", ""
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", [0, 1, *soak(*range(2, 6))])
 async def test_random_locks_and_transactions_get_the_same_responses(
     consul: Wire, ours: Wire, seed: int

@@ -143,6 +143,7 @@ def check_response(operation: Any, case: Any, response: Any) -> None:
 
 
 # the seed matters only with an explicit number
+@pytest.mark.ci_cases(40)
 @pytest.mark.filterwarnings("ignore:The --hypothesis-seed=")
 @pytest.mark.parametrize("name", OPERATIONS)
 def test_operation_matches_its_description(node: str, schema: Any, name: str) -> None:

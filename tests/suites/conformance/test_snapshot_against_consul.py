@@ -109,6 +109,7 @@ async def test_keys_and_sessions_survive_a_round_trip(theirs: Wire, ours: Wire) 
     await move(ours, theirs)
 
 
+@pytest.mark.gate
 async def test_external_registrations_survive_a_round_trip(theirs: Wire, ours: Wire) -> None:
     looks = {"TCP": "h:1", "Interval": "5s", "DeregisterCriticalServiceAfter": "90s"}
     weights = {"Passing": 3, "Warning": 2}
@@ -141,6 +142,7 @@ async def test_external_registrations_survive_a_round_trip(theirs: Wire, ours: W
     assert await registered(theirs) == first
 
 
+@pytest.mark.gate
 async def test_prepared_queries_survive_a_round_trip(theirs: Wire, ours: Wire) -> None:
     service = {"Service": "pg", "Tags": ["!old"], "Near": "_agent", "NodeMeta": {"a": "b"}}
     template = {"Type": "name_prefix_match", "Regexp": "^geo-(.*)$"}
@@ -167,6 +169,7 @@ async def test_prepared_queries_survive_a_round_trip(theirs: Wire, ours: Wire) -
     assert await queries(theirs) == first
 
 
+@pytest.mark.gate
 async def test_index_after_a_restore_exceeds_both_indexes(theirs: Wire, ours: Wire) -> None:
     """In kvnode, the index also never decreases during the restore."""
     for source, target in ((theirs, ours), (ours, theirs)):
@@ -222,6 +225,7 @@ async def test_consul_cli_saves_inspects_and_restores(ours: Wire, tmp_path: Path
     assert await content(ours) == before
 
 
+@pytest.mark.gate
 async def test_age_decrypts_an_archive_that_consul_restores(
     theirs: Wire, ours: Wire, tmp_path: Path
 ) -> None:

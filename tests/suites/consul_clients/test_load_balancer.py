@@ -211,6 +211,7 @@ async def restart_each(cluster, applications):
         await cluster.ready()
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("acls", [True, *soak(False)], ids=lambda acls: "acls" if acls else "open")
 async def test_applications_outlive_every_node(tmp_path, acls):
     port, health_port = free_ports(2)

@@ -73,6 +73,7 @@ def test_py_consul_suite_passes_on_one_node(tmp_path: Path) -> None:
     check(tmp_path, ["tests", *ignored], PASSED_MIN, nodes=1)
 
 
+@pytest.mark.gate
 def test_py_consul_suite_passes_on_three_nodes(tmp_path: Path) -> None:
     """The suite connects to a follower."""
     check(tmp_path, [*ON_THREE], THREE_PASSED_MIN, nodes=3)

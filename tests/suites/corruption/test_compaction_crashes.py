@@ -143,6 +143,7 @@ def operations() -> int:
     return machine.disk.operations
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.integration
 @pytest.mark.parametrize("kept", ["nothing", "half", "all"])
 def test_power_loss_at_any_step_leaves_no_gap_between_store_and_log(kept: str) -> None:

@@ -140,6 +140,7 @@ async def test_corrupt_node_does_not_start_and_logs_advice(tmp_path: Path) -> No
         await cluster.write(leader, "on", "1")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "damage",
     [
@@ -173,6 +174,7 @@ async def test_corrupt_node_heals_from_its_peers(tmp_path: Path, damage) -> None
         await digests_equal(cluster, no_stale_addresses=True)
 
 
+@pytest.mark.gate
 async def test_corruption_found_by_a_read_stops_the_node_and_is_recorded(tmp_path: Path) -> None:
     """Startup does not read table data, so the first read that hits it must stop the node (RC-71).
 
@@ -208,6 +210,7 @@ async def test_corruption_found_by_a_read_stops_the_node_and_is_recorded(tmp_pat
         check_no_write_lost(writers, await cluster.dump(victim, "w/"))
 
 
+@pytest.mark.gate
 async def test_corrupt_majority_is_not_quarantined(tmp_path: Path) -> None:
     """Two of three nodes may hold the only copies, so they keep their data for an operator."""
     async with running_cluster(tmp_path, flags=HEAL) as cluster:
@@ -229,6 +232,7 @@ async def test_corrupt_majority_is_not_quarantined(tmp_path: Path) -> None:
             assert (victim.data / "raft" / "base").exists()
 
 
+@pytest.mark.gate
 async def test_no_new_cluster_is_bootstrapped_when_all_nodes_are_corrupt(tmp_path: Path) -> None:
     """Even with all data quarantined, an empty new cluster would hide the data loss (RC-50)."""
     async with running_cluster(tmp_path, flags=HEAL) as cluster:

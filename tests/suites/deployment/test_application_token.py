@@ -130,6 +130,7 @@ def test_token_allows_keys_locks_and_services_but_no_administration(old: Release
     assert old.allows(old.token, "PUT /v1/kv/shop/a")
 
 
+@pytest.mark.gate
 def test_token_survives_a_restore_and_upgrades_until_the_next_rotation(
     old: Release, new: Release
 ) -> None:
@@ -145,6 +146,7 @@ def test_token_survives_a_restore_and_upgrades_until_the_next_rotation(
     assert [new.allows(token) for token in (old.token, new.token, rotated)] == [False, False, True]
 
 
+@pytest.mark.gate
 def test_restore_without_the_old_values_does_not_widen_the_token(
     old: Release, new: Release
 ) -> None:
@@ -158,6 +160,7 @@ def test_restore_without_the_old_values_does_not_widen_the_token(
     assert new.allows(old.token)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("enabled", [False, True, None])
 def test_only_a_revocation_replaces_the_secret_of_the_token(enabled: bool | None) -> None:
     objects = render("helm-4", {} if enabled is None else app_token(enabled=enabled))
@@ -168,6 +171,7 @@ def test_only_a_revocation_replaces_the_secret_of_the_token(enabled: bool | None
     assert any("kvnode-app-token" in rule.get("resourceNames", ()) for rule in rules)
 
 
+@pytest.mark.gate
 def test_token_of_a_retained_secret_can_be_rotated_after_a_restore(
     old: Release, new: Release
 ) -> None:
@@ -181,6 +185,7 @@ def test_token_of_a_retained_secret_can_be_rotated_after_a_restore(
     assert not new.allows(old.token)
 
 
+@pytest.mark.gate
 def test_revoked_token_does_not_outlive_a_restore_into_its_own_cluster(old: Release) -> None:
     old.upgrade()
     old.back_up()
@@ -193,6 +198,7 @@ def test_revoked_token_does_not_outlive_a_restore_into_its_own_cluster(old: Rele
     assert [old.allows(token) for token in (old.token, rotated)] == [False, True]
 
 
+@pytest.mark.gate
 def test_disabling_the_token_also_revokes_a_restored_one(old: Release, new: Release) -> None:
     old.upgrade()
     old.back_up()
@@ -201,6 +207,7 @@ def test_disabling_the_token_also_revokes_a_restored_one(old: Release, new: Rele
     assert not any(new.allows(token, "GET /v1/acl/token/self") for token in (old.token, new.token))
 
 
+@pytest.mark.gate
 def test_data_with_acls_gets_the_token_only_on_request(old: Release) -> None:
     """Under Argo CD, the upgrade of a release from before this token renders like a new install."""
     old.upgrade(app_token(enabled=False))
@@ -212,6 +219,7 @@ def test_data_with_acls_gets_the_token_only_on_request(old: Release) -> None:
     assert old.allows(old.token)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     "choice", [{"enabled": True}, {"enabled": False}, {"defaultPolicy": "warn"}]
 )
@@ -227,6 +235,7 @@ def test_backup_without_acls_is_restored_only_after_a_choice(
     assert "Restored snapshot: 1 keys" in new.job("Job/kvnode-restore", RESTORE | {"acl": choice})
 
 
+@pytest.mark.gate
 def test_plain_load_test_works_with_the_token_that_it_names(old: Release) -> None:
     old.upgrade()
     job = yaml.safe_load((ROOT / "k8s/load-test/job.yaml").read_text())

@@ -79,6 +79,7 @@ def test_output_matches_the_golden_file(name: str, request: pytest.FixtureReques
     assert text == golden_path(name).read_text()
 
 
+@pytest.mark.ci_cases(7)
 @pytest.mark.parametrize("name", SETS)
 def test_both_helms_render_the_same_objects(name: str) -> None:
     older, newer = HELMS

@@ -61,6 +61,7 @@ async def restart(pods: StatefulSet, name: str) -> None:
         assert not other.events("became_pre_candidate", since=start), other.tail()
 
 
+@pytest.mark.gate
 async def test_cluster_recovers_when_all_pods_get_new_addresses(tmp_path: Path) -> None:
     """DNS returns the old addresses first, then some of the new ones, then all."""
     async with statefulset(tmp_path, 3, replicas=3) as pods:
@@ -86,6 +87,7 @@ async def test_cluster_recovers_when_all_pods_get_new_addresses(tmp_path: Path) 
             check_no_write_lost(writers, await pods.cluster.dump(node, "w/"))
 
 
+@pytest.mark.gate
 async def test_swapped_addresses_do_not_confuse_peers(tmp_path: Path) -> None:
     """DNS maps each pod to another pod's address, but peers identify themselves on connecting."""
     async with statefulset(tmp_path, 3, replicas=3) as pods:
@@ -107,6 +109,7 @@ async def test_swapped_addresses_do_not_confuse_peers(tmp_path: Path) -> None:
         assert not [e for n in NAMES for e in pods.pods[n].events("cluster_founded")][1:]
 
 
+@pytest.mark.gate
 async def test_bootstrap_waits_while_dns_is_down_empty_or_partial(tmp_path: Path) -> None:
     """The cluster bootstraps only after all three nodes have contacted each other."""
     async with statefulset(tmp_path, 3) as pods:
@@ -145,6 +148,7 @@ async def test_bootstrap_waits_while_dns_is_down_empty_or_partial(tmp_path: Path
         await pods.cluster.write(pods[0], "a", "1")
 
 
+@pytest.mark.gate
 async def test_restarted_pod_rejoins_from_a_new_address_while_dns_is_down(tmp_path: Path) -> None:
     async with statefulset(tmp_path, 3, replicas=3, flags=LONG_TIMEOUTS) as pods:
         node = pods[2]
@@ -160,6 +164,7 @@ async def test_restarted_pod_rejoins_from_a_new_address_while_dns_is_down(tmp_pa
         await pods.cluster.write(node, "a", "1")
 
 
+@pytest.mark.gate
 async def test_late_pods_with_bootstrap_expect_do_not_create_a_second_cluster(
     tmp_path: Path,
 ) -> None:
@@ -191,6 +196,7 @@ async def test_pod_with_a_wiped_volume_rejoins(tmp_path: Path) -> None:
         assert len(pods._known[NAMES[0]].events("cluster_founded")) <= 1
 
 
+@pytest.mark.gate
 async def test_duplicate_pod_cannot_start_until_the_first_exits(
     tmp_path: Path,
 ) -> None:
@@ -216,6 +222,7 @@ async def test_duplicate_pod_cannot_start_until_the_first_exits(
         await pods.become(0, 1, 2)
 
 
+@pytest.mark.gate
 @pytest.mark.skipif(bool(lacks_strace()), reason=lacks_strace() or "strace")
 async def test_older_duplicate_pod_exits_when_file_locks_do_not_work(tmp_path: Path) -> None:
     """``flock`` fails with ENOLCK, as on some network file systems, so the epoch on disk decides."""

@@ -36,6 +36,7 @@ def test_only_the_restore_job_gets_the_private_key() -> None:
     ]
 
 
+@pytest.mark.gate
 def test_encrypted_backup_is_restored_into_a_new_cluster(
     start: Callable[..., Agent], tmp_path: Path
 ) -> None:

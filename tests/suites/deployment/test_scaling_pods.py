@@ -47,6 +47,7 @@ async def test_scaling_from_five_to_one_in_one_step_and_back(tmp_path: Path) -> 
         check_no_write_lost(writers, await pods.cluster.dump(pods[4], "w/"))
 
 
+@pytest.mark.gate
 async def test_pod_that_is_scaled_away_fails_no_request(tmp_path: Path) -> None:
     """Each request succeeds, or finds the connection closed and can be sent to another pod."""
     async with statefulset(tmp_path, 3, replicas=3, flags=LONG_TIMEOUTS) as pods:
@@ -72,6 +73,7 @@ async def test_pod_that_is_scaled_away_fails_no_request(tmp_path: Path) -> None:
         assert set(responses) == {(200, "true")}
 
 
+@pytest.mark.gate
 async def test_scale_down_works_when_the_cluster_ca_lacks_key_usage(tmp_path: Path) -> None:
     """Python rejects such a CA by default, although kubectl accepts it."""
     (tmp_path / "sitecustomize.py").write_text(STRICT)
@@ -122,6 +124,7 @@ async def test_repeated_scaling_keeps_the_data(tmp_path: Path) -> None:
         assert await pods.cluster.get(pods[2], "a") == "3"
 
 
+@pytest.mark.gate
 async def test_scaling_to_zero_and_back_keeps_all_members(tmp_path: Path) -> None:
     async with statefulset(tmp_path, 3, replicas=3) as pods:
         await pods.cluster.write(pods[0], "a", "1")
@@ -152,6 +155,7 @@ async def until_leader_reports(pods: StatefulSet, words: str) -> SandboxNode:
     return leader
 
 
+@pytest.mark.gate
 async def test_leader_removes_scaled_down_pods_that_died(
     tmp_path: Path,
 ) -> None:
@@ -174,6 +178,7 @@ async def test_leader_removes_scaled_down_pods_that_died(
         assert "get" not in output
 
 
+@pytest.mark.gate
 async def test_api_server_outage_neither_blocks_a_restart_nor_removes_members(
     tmp_path: Path,
 ) -> None:
@@ -186,6 +191,7 @@ async def test_api_server_outage_neither_blocks_a_restart_nor_removes_members(
         await pods.ready()
 
 
+@pytest.mark.gate
 async def test_operator_scale_removes_members_before_their_pods(tmp_path: Path) -> None:
     """This is the pre-upgrade hook's flow. Removed pods cannot rejoin when the kubelet restarts them."""
     no_api = ["--kubernetes-statefulset="]
@@ -209,6 +215,7 @@ async def test_operator_scale_removes_members_before_their_pods(tmp_path: Path) 
         await pods.cluster.write(pods[0], "a", "1")
 
 
+@pytest.mark.gate
 async def test_read_replicas_join_and_leave_without_voting(tmp_path: Path) -> None:
     async with statefulset(tmp_path, 4, replicas=1) as pods:
         pods.api.rights["token-of-kvnode"] |= {("get", "statefulsets", f"{NAME}-read")}

@@ -174,6 +174,7 @@ def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Host]:
         yield booted
 
 
+@pytest.mark.gate
 def test_reload_during_a_restart_keeps_the_node(host: Host) -> None:
     host.configure(SETTINGS)
     assert host.succeeds("restart"), host.log()

@@ -93,6 +93,7 @@ def test_files_of_another_user_are_reported(tmp_path: Path, used: Path) -> None:
     assert "chown -R" in event["advice"]
 
 
+@pytest.mark.gate
 def test_read_only_volume_is_reported(tmp_path: Path, used: Path) -> None:
     new_node = node(tmp_path)
     shutil.copytree(used, new_node.data)
@@ -113,6 +114,7 @@ def test_volume_of_another_node_is_reported(tmp_path: Path, used: Path) -> None:
     assert kept == json.loads((used / "identity.json").read_text())
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("name", ["identity.json", "raft/hard_state"])
 def test_corrupt_volume_is_reported(tmp_path: Path, used: Path, name: str) -> None:
     """A corrupt volume must never be mistaken for an empty one."""
@@ -124,6 +126,7 @@ def test_corrupt_volume_is_reported(tmp_path: Path, used: Path, name: str) -> No
     assert "--heal-corruption" in event["advice"]
 
 
+@pytest.mark.gate
 def test_full_volume_is_reported(tmp_path: Path) -> None:
     new_node = node(tmp_path)
     new_node.data.mkdir()

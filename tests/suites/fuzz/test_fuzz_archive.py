@@ -84,6 +84,7 @@ def meta_case(rng: random.Random) -> None:
 TARGETS = [corrupt_case, tar_case, state_case, meta_case]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("case", TARGETS)
 @in_every_tier
 def test_fuzzed_archive_is_rejected_or_consistent(

@@ -268,6 +268,7 @@ def snapshot_case(rng: random.Random) -> None:
 TARGETS = [log_case, forged_log_case, base_case, hard_state_case, identity_case, snapshot_case]
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("case", TARGETS)
 @in_every_tier
 def test_fuzzed_file_is_rejected_or_intact(case, cases: int) -> None:

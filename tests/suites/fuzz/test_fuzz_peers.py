@@ -320,6 +320,7 @@ def test_corpus_has_every_message_type() -> None:
     assert {type(message) for message in MESSAGES} == set(get_args(raft.Message))
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("case", TARGETS)
 @in_every_tier
 def test_fuzzed_peer_input_is_rejected_or_valid(case, cases: int) -> None:

@@ -148,6 +148,7 @@ def forged(rng: random.Random, chunk: bytes) -> bytes:
 TARGETS = [record_case, chunk_case]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("case", TARGETS)
 @in_every_tier
 def test_fuzzed_record_or_chunk_is_rejected_or_valid(case, cases: int) -> None:

@@ -57,6 +57,7 @@ def generate(generator: str, node: Node, directory: Path) -> str:
     return run(directory, sys.executable, GENERATOR_PACKAGES / "bin" / generator, *arguments)
 
 
+@pytest.mark.gate
 @pytest.mark.skipif(not shutil.which("java"), reason="needs Java")
 def test_client_of_openapi_generator_works(node: Node, tmp_path: Path) -> None:
     generate("openapi-generator-cli", node, tmp_path)

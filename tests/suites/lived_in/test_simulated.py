@@ -17,6 +17,7 @@ from tests.support.seeds import BASE_SEED
 pytestmark = [pytest.mark.integration, pytest.mark.interpreted]
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("role", ROLES)
 @pytest.mark.parametrize("fault", Fault)
 def test_applications_outlast_a_partial_fault(fault, role):
@@ -24,6 +25,7 @@ def test_applications_outlast_a_partial_fault(fault, role):
     SimulatedHosting(BASE_SEED).live(lambda cluster: cluster.suffer(fault, role, seconds))
 
 
+@pytest.mark.gate
 def test_deletes_after_an_import_stay_undoable_beside_queues():
     SimulatedHosting(BASE_SEED).live(lambda cluster: cluster.launch([Inventory]), programs=())
 
@@ -44,6 +46,7 @@ def test_applications_outlast_a_series_of_partial_faults(number):
     SimulatedHosting(BASE_SEED + number).live(scenario)
 
 
+@pytest.mark.gate
 def test_seed_determines_the_run():
     traces = [], []
     for trace in traces:
@@ -52,6 +55,7 @@ def test_seed_determines_the_run():
     assert traces[0] == traces[1]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("method", "target", "message"),
     [
@@ -72,6 +76,7 @@ def test_applications_detect_a_loss(method, target, message):
         SimulatedHosting(BASE_SEED).live(scenario)
 
 
+@pytest.mark.gate
 def test_failure_names_only_the_stuck_application(monkeypatch):
     class Stuck(Application):
         teams = ("inventory",)

@@ -33,6 +33,7 @@ async def store_value(node: HttpNode) -> None:
     assert (await node.request("PUT", "/v1/kv/big", body=VALUE)).body == b"true"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.integration
 @pytest.mark.parametrize("fast_path", [True, False])
 async def test_unread_responses_are_limited_and_evicted(start: Start, fast_path: bool) -> None:
@@ -110,6 +111,7 @@ async def test_slow_headers_time_out(
     await until(lambda: node.server.admission_control.connections == 0)
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 async def test_header_timeout_does_not_include_keep_alive_idle_time(start: Start) -> None:
     """The header timeout starts at the request's first byte, not at the previous response."""

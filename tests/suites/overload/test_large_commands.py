@@ -32,6 +32,7 @@ async def fill(node: Node, prefix: str, count: int, **op: str) -> None:
     await asyncio.gather(*[write(starts) for _ in range(8)])
 
 
+@pytest.mark.gate
 @LOADS
 async def test_deleting_many_keys_causes_no_election(
     tmp_path: Path, scale: int, flags: list[str]
@@ -46,6 +47,7 @@ async def test_deleting_many_keys_causes_no_election(
         assert list(await cluster.dump(leader)) == ["after"]
 
 
+@pytest.mark.gate
 @LOADS
 async def test_destroying_a_session_with_thousands_of_locks_causes_no_election(
     tmp_path: Path, scale: int, flags: list[str]

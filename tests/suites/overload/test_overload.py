@@ -29,6 +29,7 @@ async def names(cluster: Cluster, node: Node, prefix: str) -> set[str]:
     return set(json.loads(await cluster.read(node, f"/v1/kv/{prefix}/?keys") or "[]"))
 
 
+@pytest.mark.gate
 @LOADS
 async def test_cluster_survives_thousands_of_concurrent_requests(
     tmp_path: Path, scale: int, flags: list[str]
@@ -56,6 +57,7 @@ async def test_throughput_does_not_collapse_under_overload(tmp_path: Path) -> No
     assert rates[1] > rates[0] / 3
 
 
+@pytest.mark.gate
 async def test_idle_and_slow_clients_use_little_memory_and_time_out(tmp_path: Path) -> None:
     """One node gets 2,000 idle connections, 300 with slow headers and 200 that never read."""
     async with running_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:

@@ -17,6 +17,7 @@ WATCHERS = 2_000
 KEYS = 100
 
 
+@pytest.mark.gate
 @LOADS
 async def test_thousands_of_watchers_see_the_last_change_without_disrupting_the_cluster(
     tmp_path: Path, scale: int, flags: list[str]

@@ -78,6 +78,7 @@ async def test_lock_has_one_holder_and_every_client_gets_turns(virtual_time, rou
     assert tokens == sorted(set(tokens))
 
 
+@pytest.mark.gate
 @pytest.mark.interpreted
 @pytest.mark.parametrize("wait_s", [0.3, *soak(0, 0.05)])
 async def test_lock_changes_hands_while_arrivals_exceed_its_capacity(

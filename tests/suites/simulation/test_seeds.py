@@ -140,6 +140,7 @@ def test_each_weighted_workload_is_selected_by_some_seed_under_a_unique_name() -
     assert len({kind.name for kind in WORKLOADS}) == len(WORKLOADS)
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.integration
 @pytest.mark.parametrize("number", range(12))
 def test_invariants_hold_with_random_settings(number: int) -> None:
@@ -151,12 +152,14 @@ def with_full_volumes(seed: int) -> Swarm:
     return replace(draw(seed, mixed=False, by_lease=False), faults=faults, pace_s=2.0, seconds=20.0)
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_watch_is_woken_after_a_snapshot_has_interrupted_the_notifications() -> None:
     seed = 492216883
     run_seed(seed, swarm=with_full_volumes(seed))
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 @sized("seeds", 1, 10)
 def test_full_volume_loses_nothing(seeds: int) -> None:
@@ -168,6 +171,7 @@ def test_full_volume_loses_nothing(seeds: int) -> None:
     )
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 @sized("seeds", 2, 8)
 def test_long_command_causes_no_election(seeds: int) -> None:
@@ -175,6 +179,7 @@ def test_long_command_causes_no_election(seeds: int) -> None:
     cover(undisturbed, [f"long {name}" for name in commands], seeds)
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 @sized("seeds", 1, 8)
 def test_long_command_is_applied_on_all_nodes_under_faults(seeds: int) -> None:
@@ -183,6 +188,7 @@ def test_long_command_is_applied_on_all_nodes_under_faults(seeds: int) -> None:
     cover(lambda seed: replace(draw(seed, by_lease=False), **changes), [], seeds)
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 @sized("seeds", 3, 40)
 def test_restore_is_atomic(seeds: int) -> None:
@@ -204,6 +210,7 @@ def statefulset(seed: int) -> Swarm:
     )  # fmt: skip
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 @sized("seeds", 3, 20)
 def test_scaling_loses_nothing_on_any_removal_path(seeds: int) -> None:

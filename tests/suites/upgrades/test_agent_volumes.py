@@ -31,6 +31,7 @@ async def services_of(agent: Node) -> set[str]:
     return set(await agent.request_json("GET", "/v1/agent/services"))
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("name", VOLUMES)
 async def test_agent_keeps_its_registrations_and_its_token(name: str, tmp_path: Path) -> None:
     """The service ``configured`` goes, because the volume records that a configuration file defined it."""
@@ -50,6 +51,7 @@ async def test_agent_keeps_its_registrations_and_its_token(name: str, tmp_path: 
         assert anonymous.status == (200 if has_default_token else 403)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", WITH_SAVED_REGISTRATIONS)
 async def test_agent_that_was_removed_meanwhile_restores_its_registrations(
     name: str, tmp_path: Path

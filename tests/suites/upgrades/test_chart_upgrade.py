@@ -12,10 +12,12 @@ from tests.support.deployment import released_charts
 from tests.support.deployment.charts import CHART, CHOSEN, Object, render, the, voters
 from tests.support.deployment.released_charts import fixed_fields, rendered
 from tests.support.deployment.variants import agent_config
+from tests.support.tiers import gate
 
 pytestmark = pytest.mark.integration
 
 HELMS = ("helm-4", pytest.param("helm-3.17", marks=pytest.mark.soak))
+OLDER = [version for version in released_charts.versions() if version != released.PREVIOUS]
 
 
 def breaking_changes(before: dict[str, Object], after: dict[str, Object]) -> Iterator[str]:
@@ -32,7 +34,7 @@ def breaking_changes(before: dict[str, Object], after: dict[str, Object]) -> Ite
 
 
 @pytest.mark.parametrize("helm", HELMS)
-@pytest.mark.parametrize("version", released_charts.versions())
+@pytest.mark.parametrize("version", [released.PREVIOUS, *gate(*OLDER)])
 def test_a_release_of_an_older_chart_can_be_upgraded(
     version: str, helm: str, tmp_path: Path
 ) -> None:

@@ -98,6 +98,7 @@ async def test_volume_of_a_released_version_is_read_completely(name: str, tmp_pa
         await check_locks(cluster, record)
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.integration
 @pytest.mark.parametrize("name", names("three"))
 async def test_quorum_opens_its_volumes_and_the_last_member_catches_up(
@@ -121,6 +122,7 @@ async def test_quorum_opens_its_volumes_and_the_last_member_catches_up(
             await digests_equal(whole)
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.integration
 @pytest.mark.parametrize("name", names("recovering"))
 async def test_recovery_that_a_release_began_is_finished(name: str, tmp_path: Path) -> None:
@@ -187,6 +189,7 @@ async def test_rollback_reads_a_volume_used_by_the_current_version(
         await check_locks(cluster, record)
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.integration
 @pytest.mark.parametrize("name", names("snapshot"))
 async def test_snapshot_of_a_released_version_is_restored_completely(

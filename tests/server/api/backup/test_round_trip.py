@@ -115,6 +115,7 @@ async def test_accepted_writes_of_every_route_survive_a_save_and_a_restore(start
     assert set(accepted) == set(writes.routes)
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 async def test_consul_restores_an_archive_of_random_writes(start: Start, consul: Wire) -> None:
     """Consul panics on a record that it finds invalid, such as service metadata that only kvnode accepts."""

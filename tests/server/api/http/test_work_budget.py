@@ -192,6 +192,7 @@ async def test_example_is_accepted(start: Start, operation: Operation) -> None:
     assert (response.status == 200) != (target.path in _NEVER_SUCCEED), response.text
 
 
+@pytest.mark.ci_cases(12)
 @pytest.mark.integration
 @pytest.mark.timeout(600)
 @every_route
@@ -209,6 +210,7 @@ async def test_large_bodies_stay_within_the_budget(start: Start, operation: Oper
         assert target.stored_bytes() - before <= WRITTEN_BYTES_MAX, case
 
 
+@pytest.mark.ci_cases(12)
 @pytest.mark.integration
 @every_route
 async def test_extreme_values_cause_no_internal_error(start: Start, operation: Operation) -> None:

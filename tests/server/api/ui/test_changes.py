@@ -44,6 +44,7 @@ async def test_write_is_shown_as_text_and_undone_with_flags_and_ttls(site: Site)
     assert (entry["Flags"], entry["TTL"]) == (2**64 - 1, "1h0m0s")
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("choice", "expected"), [("keep", "later"), ("overwrite", "old")])
 async def test_conflict_needs_a_choice(site: Site, choice: str, expected: str) -> None:
     await site.write({"a": "old", "b": "old"})
@@ -72,6 +73,7 @@ async def test_change_just_before_the_write_is_not_overwritten(site: Site) -> No
     assert await site.values("a b") == ["later", "wrong"]
 
 
+@pytest.mark.gate
 async def test_locks_and_erased_values_are_skipped_and_named(site: Site) -> None:
     await site.put("lock", "old", f"flags={LOCK_FLAGS}")
     await site.put("semaphore", "old", f"flags={SEMAPHORE_FLAGS}")
@@ -114,6 +116,7 @@ async def test_move_is_undone_whole_from_the_list_next_to_its_target(site: Site)
     assert await site.values("old/x new/x") == ["one", None]
 
 
+@pytest.mark.gate
 async def test_stopped_undo_of_a_move_loses_no_value(site: Site) -> None:
     await site.write({"old/a": "one", "old/b": "two"})
     await site.put("new/", "", f"move={site.prefix}old/&recurse")
@@ -152,6 +155,7 @@ async def test_half_of_a_move_needs_consent_even_if_it_arises_during_the_review(
     await site.wait_for_text("Deleted 1 key.")
 
 
+@pytest.mark.gate
 async def test_expired_key_is_revived_only_on_request(site: Site) -> None:
     async def has_expired() -> bool:
         return await site.entry("a") is None
@@ -198,6 +202,7 @@ async def test_changes_are_folded_and_filtered(site: Site) -> None:
     await tab.open("about:blank")
 
 
+@pytest.mark.gate
 async def test_edits_come_before_locks_and_queues_unless_folding_is_off(site: Site) -> None:
     async with site.nodes.session.put(f"{site.url}/v1/session/create") as response:
         session = (await response.json())["ID"]
@@ -229,6 +234,7 @@ async def test_queue_does_not_displace_edits_from_the_list_next_to_the_keys(site
     await site.tab.until(f"{names} === 'banner,price,jobs/…,jobs/…'")
 
 
+@pytest.mark.gate
 async def test_only_the_chosen_delete_is_undone(site: Site) -> None:
     tab = site.tab
     await site.write({"earlier": "old", "db/a1": "old", "db/a2": "old", "later": "old", "b": "old"})
@@ -266,6 +272,7 @@ async def test_delete_that_the_history_will_not_keep_is_announced(
         await site.tab.open("about:blank")
 
 
+@pytest.mark.gate
 async def test_values_are_searched(site: Site) -> None:
     await site.write({"a/b": "port=1\nhost=<b>DB.1</b>", "c": "dbx1", "db.1": "-"})
     await site.open()
@@ -334,6 +341,7 @@ async def test_restore_of_fifty_thousand_keys_can_be_stopped_and_continued(
         await tab.open("about:blank")
 
 
+@pytest.mark.gate
 async def test_administrative_changes_are_listed_with_their_differences(site: Site) -> None:
     tab, quota = site.tab, f"{site.url}/quotas/{site.prefix}<i>/"
     for keys in (5, 7):

@@ -25,6 +25,7 @@ async def test_ttl_is_shown_and_preserved(site: Site) -> None:
     assert (entry["TTL"], entry["Flags"], entry["Value"]) == ("15m0s", 2**64 - 1, "dHdv")
 
 
+@pytest.mark.gate
 async def test_concurrently_changed_ttl_is_preserved(site: Site) -> None:
     """A renewal with a different TTL does not change the index, so ``cas`` cannot detect it."""
     await site.put("x", "one", "ttl=900s")
@@ -37,6 +38,7 @@ async def test_concurrently_changed_ttl_is_preserved(site: Site) -> None:
     assert entry["TTL"] == "10m0s"
 
 
+@pytest.mark.gate
 async def test_save_preserves_lock_and_lock_index(site: Site) -> None:
     async with site.nodes.session.put(f"{site.url}/v1/session/create", data="{}") as response:
         session = (await response.json())["ID"]
@@ -76,6 +78,7 @@ async def test_binary_value_is_preserved_when_flags_are_edited(site: Site) -> No
     assert (entry["Value"], entry["Flags"]) == ("AP8NCg==", 7)
 
 
+@pytest.mark.gate
 async def test_uploaded_file_replaces_the_value_on_save(site: Site, tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(bytes(range(256)) * 300)
     await site.put("x", "one", "ttl=1h&flags=3")
@@ -95,6 +98,7 @@ async def test_uploaded_file_replaces_the_value_on_save(site: Site, tmp_path: Pa
     assert await site.value("x") == "two"
 
 
+@pytest.mark.gate
 async def test_crlf_line_endings_are_preserved(site: Site) -> None:
     await site.put("x", b"a\r\nb\r\n")
     await site.open("x")
@@ -125,6 +129,7 @@ async def test_unedited_bytes_are_preserved(site: Site, value: bytes) -> None:
     assert b64decode(entry["Value"]) == b"(" + line_end + b" " + value
 
 
+@pytest.mark.gate
 async def test_mixed_line_endings_are_preserved(site: Site) -> None:
     mixed = b"a\r\nb\nc\rd\r\n"
     await site.put("x", mixed)
@@ -143,6 +148,7 @@ async def test_mixed_line_endings_are_preserved(site: Site) -> None:
     assert await site.value("x") == "e\nf"
 
 
+@pytest.mark.gate
 async def test_large_value_can_be_edited(site: Site) -> None:
     rows = "\n".join(f'{{"id": {number}}},' for number in range(30_000))
     await site.put("x.json", f"[{rows}{{}}]")
@@ -182,6 +188,7 @@ async def test_ctrl_z_restores_edits_but_never_another_keys_value(site: Site) ->
 # --- concurrent writes --------------------------------------------------------------------------
 
 
+@pytest.mark.gate
 async def test_concurrent_change_is_loaded_if_there_are_no_edits(site: Site) -> None:
     await site.put("x", "one")
     await site.open("x")
@@ -190,6 +197,7 @@ async def test_concurrent_change_is_loaded_if_there_are_no_edits(site: Site) -> 
     assert await site.typed() == "theirs"
 
 
+@pytest.mark.gate
 async def test_concurrent_change_is_shown_next_to_unsaved_edits(site: Site) -> None:
     await site.put("x", "one")
     await site.open("x")
@@ -238,6 +246,7 @@ async def test_value_stays_in_the_editor_after_a_concurrent_delete(
     assert (entry["Value"], entry.get("TTL")) == ("b25l", ttl)
 
 
+@pytest.mark.gate
 async def test_deleted_key_can_be_restored(site: Site) -> None:
     """First with the Undo button, then from the history by opening the key's URL."""
     await site.put("x", "one", "flags=5&ttl=1h")
@@ -260,6 +269,7 @@ async def test_deleted_key_can_be_restored(site: Site) -> None:
     assert await site.value("x") == "one"
 
 
+@pytest.mark.gate
 async def test_deletes_are_undone_in_reverse_order(site: Site) -> None:
     """Undo remains available after other notifications, except for a key that has been recreated."""
     site.tab.accepts_dialogs = True
@@ -290,6 +300,7 @@ async def test_modification_time_is_shown(site: Site) -> None:
     await site.tab.until("document.querySelector('#revisions time')?.innerText === 'just now'")
 
 
+@pytest.mark.gate
 async def test_new_key_can_have_a_ttl(site: Site) -> None:
     await site.put("x", "one")
     await site.open()
@@ -306,6 +317,7 @@ async def test_new_key_can_have_a_ttl(site: Site) -> None:
     assert entry["TTL"] == "24h30m0s"
 
 
+@pytest.mark.gate
 async def test_new_key_does_not_overwrite_an_existing_key(site: Site) -> None:
     await site.put("x", "one")
     await site.open()
@@ -366,6 +378,7 @@ async def test_discarding_unsaved_edits_requires_confirmation(
     assert site.tab.dialogs.empty()  # one dialog per attempt
 
 
+@pytest.mark.gate
 async def test_edits_made_during_a_save_are_kept(site: Site) -> None:
     await site.put("x", "one")
     await site.open("x")
@@ -380,6 +393,7 @@ async def test_edits_made_during_a_save_are_kept(site: Site) -> None:
     assert not await site.tab.run("document.getElementById('save').disabled")
 
 
+@pytest.mark.gate
 async def test_save_is_ignored_while_a_key_is_loading(site: Site) -> None:
     """Keys written in one transaction share an index, so ``cas`` would not catch a save to the wrong
     key.
@@ -422,6 +436,7 @@ async def test_key_opened_during_a_delete_stays_open(site: Site) -> None:
 # --- JSON -------------------------------------------------------------------------------------------
 
 
+@pytest.mark.gate
 async def test_formatting_changes_only_whitespace(site: Site) -> None:
     text = r'{"\u00fc":1.0,"a":[ ],"b" : [1e400,{},"\" {,:"],"a":12345678901234567890}'
     await site.put("x", text)
@@ -452,6 +467,7 @@ async def test_formatting_changes_only_whitespace(site: Site) -> None:
 # --- highlighting and validation ----------------------------------------------------------------------
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("key", "text", "message"),
     [
@@ -511,6 +527,7 @@ _FAINT_TEXTS = """(() => {
 """Returns the visible texts whose contrast is below WCAG's level AA."""
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 async def test_key_page_is_legible(site: Site, scheme: str) -> None:
     await site.put(scheme, "one", "ttl=90m")
@@ -522,6 +539,7 @@ async def test_key_page_is_legible(site: Site, scheme: str) -> None:
     assert await site.tab.run(_FAINT_TEXTS) == []
 
 
+@pytest.mark.gate
 async def test_durations_are_shortened(site: Site) -> None:
     await site.tab.open(f"{site.url}/ui/")
     short = {"15000ms": "15s", "90500ms": "1m30.5s", "24h0m0s": "24h", "100ms": "100ms", "": ""}

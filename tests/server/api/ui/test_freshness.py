@@ -83,6 +83,7 @@ async def test_page_follows_a_hung_node_a_returning_member_and_a_long_outage(
         assert tab.problems == []
 
 
+@pytest.mark.gate
 async def test_refresh_removes_an_erased_value_from_every_part_of_the_page(site: Site) -> None:
     tab = site.tab
     await site.put("x", "hunter2")
@@ -127,6 +128,7 @@ async def test_value_that_another_user_erases_leaves_the_history_and_the_editor(
     assert await site.typed() == "clean"
 
 
+@pytest.mark.gate
 async def test_refresh_renews_the_deleted_keys_and_closes_an_erased_one(site: Site) -> None:
     tab = site.tab
     await site.write({"a": "hunter2", "b": "two"})
@@ -166,6 +168,7 @@ async def test_change_of_rights_reaches_the_banner_the_buttons_and_the_open_key(
     assert await tab.texts("#keys a") == []
 
 
+@pytest.mark.gate
 async def test_dialogs_close_with_their_token_unless_they_have_edits(site: Site) -> None:
     tab = site.tab
     policy = await call(site, "PUT", "acl/policy", {"Name": f"{site.prefix[:-1]}-shown"})
@@ -213,6 +216,7 @@ async def test_next_user_sees_nothing_of_an_expired_token(site: Site) -> None:
     assert not await tab.run("document.body.innerHTML.includes('hush')")
 
 
+@pytest.mark.gate
 async def test_edits_survive_signing_in_with_a_token_that_may_save_them(site: Site) -> None:
     await expire_during_an_edit(site)
     await site.tab.type("#token", MANAGEMENT)

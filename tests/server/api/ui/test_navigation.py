@@ -28,6 +28,7 @@ async def test_controls_fit_the_viewport(site: Site, width: int) -> None:
     await site.save()
 
 
+@pytest.mark.gate
 async def test_enter_in_the_filter_opens_the_only_match(site: Site) -> None:
     for key in ("apple", "apple-pie", "pear"):
         await site.put(key, key)
@@ -50,6 +51,7 @@ async def test_list_updates_without_losing_focus(site: Site) -> None:
     assert await site.tab.run("document.activeElement.firstChild.textContent") == "b"
 
 
+@pytest.mark.gate
 async def test_key_opened_by_url_is_scrolled_into_view(site: Site) -> None:
     names = [f"{site.prefix}k{number:04}" for number in range(700)]
     for first in range(0, len(names), 100):
@@ -73,6 +75,7 @@ async def test_long_line_is_wrapped(site: Site) -> None:
     assert await site.tab.run(f"{scroller}.scrollWidth <= {scroller}.clientWidth")
 
 
+@pytest.mark.gate
 async def test_key_can_be_created_with_the_keyboard(site: Site) -> None:
     await site.put("x", "one")
     await site.open()
@@ -105,6 +108,7 @@ async def test_key_can_be_edited_with_the_keyboard(site: Site) -> None:
     assert "changed" in (await site.value("y") or "")
 
 
+@pytest.mark.gate
 async def test_editor_supports_search_and_does_not_trap_tab(site: Site) -> None:
     await site.put("x", "one two two")
     await site.open("x")
@@ -139,6 +143,7 @@ async def test_copying_works_without_https(site: Site, host: str) -> None:
     assert await site.tab.run("document.getElementById('filter').value") == "copied text"
 
 
+@pytest.mark.gate
 async def test_empty_store_shows_how_to_create_a_key(site: Site) -> None:
     async with site.nodes.session.delete(f"{site.url}/v1/kv/?recurse") as response:
         assert response.status == 200
@@ -160,6 +165,7 @@ async def test_key_with_a_dot_dot_segment_is_rejected(site: Site) -> None:
     assert await site.typed() == "mine"
 
 
+@pytest.mark.gate
 async def test_ui_works_behind_a_proxy_with_a_path_prefix(site: Site) -> None:
     async def forward(request: web.Request) -> web.Response:
         address = site.url + request.raw_path.removeprefix("/team/kv")
@@ -237,6 +243,7 @@ async def test_leadership_transfer_member_failure_and_quorum_loss(
         assert await tab.run("document.body.innerText.includes('which may be stale.')")
 
 
+@pytest.mark.gate
 async def test_late_failure_of_an_earlier_read_leaves_the_key_open(site: Site) -> None:
     await site.put("late", "known")
     await site.open("late")

@@ -162,6 +162,7 @@ async def login_with_command(company: Company, tab: Tab, sink: Path) -> str:
     return messages
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("profile", "is_proxied"),
     [
@@ -203,6 +204,7 @@ async def test_profile_gives_only_the_members_team_or_names_its_error(
     )
 
 
+@pytest.mark.gate
 async def test_recipe_isolates_teams_and_tells_others_why_they_get_nothing(
     cluster: Cluster, tab: Tab, tmp_path: Path
 ) -> None:

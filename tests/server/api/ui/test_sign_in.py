@@ -154,6 +154,7 @@ async def test_member_of_a_new_team_changes_a_key_under_her_name_and_cannot_read
     assert f"{login['accessor']}  {ALICE}" in history
 
 
+@pytest.mark.gate
 async def test_failed_sign_in_explains_itself_and_gives_no_token(
     company: Company, tab: Tab
 ) -> None:
@@ -172,6 +173,7 @@ async def test_failed_sign_in_explains_itself_and_gives_no_token(
     assert await tab.run("sessionStorage.length") == 0
 
 
+@pytest.mark.gate
 async def test_login_command_opens_a_browser(company: Company, tab: Tab, tmp_path: Path) -> None:
     sink = tmp_path / "token"
     async with company.login(sink, BROWSER="echo") as process:
@@ -186,6 +188,7 @@ async def test_login_command_opens_a_browser(company: Company, tab: Tab, tmp_pat
     assert (await company.run("kv", "put", f"--token-file={sink}", "teams/billing/a", "1"))[0] == 0
 
 
+@pytest.mark.gate
 async def test_login_command_without_a_display_reads_the_pasted_address(
     company: Company, tab: Tab, tmp_path: Path
 ) -> None:
@@ -206,6 +209,7 @@ async def test_login_command_without_a_display_reads_the_pasted_address(
     assert process.returncode == 0
 
 
+@pytest.mark.gate
 async def test_sign_in_fails_while_the_provider_is_down_and_works_with_its_new_key(
     company: Company, tab: Tab, tmp_path: Path
 ) -> None:

@@ -142,6 +142,7 @@ async def with_template(rng: random.Random, consul, wire, name: str):
     return texts, [await link_policies(consul, name, texts), {"TemplatedPolicies": links}]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("grant", "rounds"), [(with_policies, 50), (with_template, 20)])
 async def test_random_tokens_have_the_same_permissions_as_in_consul(consul, start, grant, rounds):
     node = await start(

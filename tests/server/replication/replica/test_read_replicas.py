@@ -189,6 +189,7 @@ def test_removed_node_can_rejoin_in_its_configured_role() -> None:
     assert not leader.replica.raft.membership.read_replicas
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_dead_read_replica_is_removed_after_its_grace_period_but_a_voter_is_not() -> None:
     cluster, leader, reader = start(read_replica_grace_s=20.0, dead_server_grace_s=5.0)
@@ -201,6 +202,7 @@ def test_dead_read_replica_is_removed_after_its_grace_period_but_a_voter_is_not(
     assert len(leader.replica.raft.membership.voters) == 3
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_grace_period_of_zero_disables_removal() -> None:
     cluster, leader, reader = start(read_replica_grace_s=0.0, dead_server_grace_s=10.0)

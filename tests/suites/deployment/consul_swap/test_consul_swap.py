@@ -23,6 +23,7 @@ def image() -> None:
     build_image()
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     "name",
     [pytest.param(name, marks=() if name in ALWAYS else pytest.mark.soak) for name in DEFINITIONS],
@@ -47,6 +48,7 @@ def test_health_check_follows_the_mounted_files(tmp_path: Path) -> None:
         assert podman("exec", deployment.first.id, *probe).stderr == ""
 
 
+@pytest.mark.gate
 def test_any_user_can_load_the_settings_and_run_consuls_commands() -> None:
     script = (
         "docker-entrypoint.sh keygen && /bin/consul version && "

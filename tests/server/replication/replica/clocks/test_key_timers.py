@@ -172,6 +172,7 @@ def test_mass_expiry_uses_small_entries_and_a_limit_per_tick(leader: Leader) -> 
     assert leader.entries >= count / 64
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_heap_drops_deleted_keys(leader: Leader) -> None:
     for number in range(5_000):
@@ -181,6 +182,7 @@ def test_heap_drops_deleted_keys(leader: Leader) -> None:
     assert len(leader.timers._deadlines._heap) < 2000
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_heap_drops_superseded_deadlines(leader: Leader) -> None:
     for number in range(5_000):

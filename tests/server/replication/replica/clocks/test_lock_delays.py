@@ -142,6 +142,7 @@ def test_new_delay_is_timed_after_old_timestamps_are_dropped(node: DelayTracker)
     assert not node.delays.is_running(b"b")
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_timestamp_limit_extends_the_oldest_delays(node: DelayTracker) -> None:
     """RC-67."""

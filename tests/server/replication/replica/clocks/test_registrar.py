@@ -102,6 +102,7 @@ def test_deleted_member_registration_is_restored() -> None:
     cluster.until(lambda: status(leader, "n1") == "passing")
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_large_cluster_reconciles_all_members_in_rotation() -> None:
     """Each round covers some stable members, but an unreachable one is noticed immediately."""
@@ -383,6 +384,7 @@ def test_a_service_that_stays_critical_is_deregistered() -> None:
     assert_consistent(cluster)
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_recovery_resets_the_deregistration_timer() -> None:
     cluster, leader = start_cluster()

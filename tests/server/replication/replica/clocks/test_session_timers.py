@@ -216,6 +216,7 @@ def test_session_created_for_a_removed_node_expires_immediately(leader: Leader) 
     assert [ended for _, ended in leader.ends] == [who]
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_timers_of_destroyed_sessions_do_not_accumulate(leader: Leader) -> None:
     """RC-67: a destroyed session with a one-day TTL must not occupy the heap for a day."""

@@ -90,6 +90,7 @@ def test_session_created_during_bootstrap_survives() -> None:
     assert cluster.machines[0].replica.store.session(A) is not None
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 @pytest.mark.parametrize("number", [0, 1])
 def test_renewals_through_any_node_keep_a_session_alive(
@@ -503,6 +504,7 @@ def test_leader_ignores_the_stamp_of_a_forwarded_lock(cluster: SimulatedCluster)
     assert applied.as_of == entry - 1
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_elapsed_lock_delays_are_reaped(cluster: SimulatedCluster) -> None:
     start_lock_delay(cluster, 0.5)

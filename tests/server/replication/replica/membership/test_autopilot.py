@@ -169,6 +169,7 @@ def test_no_voter_is_removed_while_too_many_are_unreachable() -> None:
     assert len(names(leader)) == 5
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 @pytest.mark.parametrize(
     "changes", [{"cleanup_dead_servers": False}, {"min_quorum": 5}], ids=["off", "min_quorum"]

@@ -235,6 +235,7 @@ def test_a_member_may_lose_its_volume_at_any_write(victim: int) -> None:
         assert at < 40
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_bootstrap_survives_a_crash_of_all_nodes_at_any_time() -> None:
     for pause in range(1, 40, 2):

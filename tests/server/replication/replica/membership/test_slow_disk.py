@@ -83,6 +83,7 @@ def test_slow_leader_does_not_transfer_to_a_voter_without_free_space() -> None:
     assert cluster.leader() is cluster.machines[2]
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_second_transfer_waits_for_the_cooldown() -> None:
     cluster = start()

@@ -452,6 +452,7 @@ def test_sessions_do_not_expire_during_a_long_restore() -> None:
     assert leader.replica.store.session(HOLDER) is not None
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_restored_sessions_expire_after_their_full_ttl() -> None:
     """RC-61: they expire twice their TTL after the restore, by the leader's clock."""
@@ -472,6 +473,7 @@ def test_restored_sessions_expire_after_their_full_ttl() -> None:
     assert_converged(cluster)
 
 
+@pytest.mark.gate
 @pytest.mark.integration
 def test_a_restored_session_of_a_foreign_node_stays_for_a_minute() -> None:
     """Consul takes that long to notice that the node is gone."""

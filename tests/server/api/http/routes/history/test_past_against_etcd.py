@@ -169,6 +169,7 @@ def is_trimmed(replica: ObservedReplica) -> bool:
     )
 
 
+@pytest.mark.ci_cases(1)
 @sized("rounds", 3, 150)
 @pytest.mark.parametrize(
     "limits",
