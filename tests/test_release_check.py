@@ -271,7 +271,8 @@ def test_sampled(case): ...
 @pytest.mark.parametrize(
     ("step", "expected"),
     [
-        ("parallel", "new[1] moved[1] moved[2] partly_moved[2] sampled[2] sampled[4]"),
+        ("soak-samples", "new[1]"),
+        ("gate-cases", "moved[1] moved[2] partly_moved[2] sampled[2] sampled[4]"),
         ("alone", "timed"),
     ],
 )

@@ -19,7 +19,6 @@ PYTHON: Final = ".venv/bin/python"
 _TOOLS: Final = ("make", "tools")
 _DURATIONS: Final = "--durations=0 --durations-min=5"
 _CI_TARGETS: Final = ("tools", "check-ui", "manual", "lint", "test", "test-integration")
-_NOT_IN_CI: Final = "(gate and not soak or soak_sample)"
 _SEEDS_PER_STEP: Final = 125
 """An interruption loses the current step, which takes a few minutes."""
 _KUBERNETES_FILES_PER_STEP: Final = 2
@@ -68,10 +67,11 @@ def _not_in_ci(_seed: int) -> Steps:
     pytest = [PYTHON, "-m", "pytest", "-v", "--hypothesis-profile=whole", *_DURATIONS.split()]
     # As in `make test-integration`, there is one more worker than cores, and long files start first.
     workers = [f"-n{(os.cpu_count() or 1) + 1}", "--dist=loadfile", "--no-loadscope-reorder"]
-    workers.append("--file-durations=build/durations/not-in-ci.tsv")
+    moved = "gate and not soak"
     return {
-        "parallel": [*pytest, *workers, "-m", f"{_NOT_IN_CI} and not alone"],
-        "alone": [*pytest, "-m", f"{_NOT_IN_CI} and alone"],
+        "gate-cases": [*pytest, *workers, "-m", f"{moved} and not alone"],
+        "soak-samples": [*pytest, *workers, "-m", "soak_sample and not alone"],
+        "alone": [*pytest, "-m", f"({moved} or soak_sample) and alone"],
         "lowest": ["make", "test-lowest"],
     }
 
