@@ -28,6 +28,7 @@ from kvnode.cli.upgrade.steps import steps_between
 from kvnode.client import KvnodeClient
 from kvnode.common.net.documents.operator import UpgradeJson
 from kvnode.errors import BadRequest, Reason
+from kvnode.server.core.features import RELEASES
 
 app = typer.Typer(help="Check, monitor and finalize an upgrade.", no_args_is_help=True)
 
@@ -133,7 +134,8 @@ def _summary(found: UpgradeJson) -> str:
     if found["remaining_s"] is not None:
         minutes, seconds = divmod(int(found["remaining_s"]), 60)
         return (
-            f"{start}, in {minutes} min {seconds} s. Until then every member can be rolled back; "
+            f"{start}, in {minutes} min {seconds} s. Until then every member can be rolled back to "
+            f"{RELEASES.get(level, 'the previous version')}; "
             "kvnode operator upgrade finalize raises the level now"
         )
     return f"{start}; waiting for: {found['waiting_for']}"
@@ -173,8 +175,8 @@ def _consequences(cluster: ClusterAccess, level: int, next_level: int) -> list[s
 
     settings = list(cluster.call(query_settings).values())
     return [
-        f"Finalizing raises the feature level from {level} to {next_level}. Afterwards, only a snapshot "
-        "leads back to the previous version.",
+        f"Finalizing raises the feature level from {level} to {next_level}. Afterwards, you can go back "
+        "to the previous version only by restoring a snapshot.",
         *(f"Step: {text}" for text in steps_between(level, next_level, settings)),
         *(f"Warning: {text}" for text in asyncio.run(diagnose(cluster)).warnings),
     ]

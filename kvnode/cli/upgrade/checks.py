@@ -4,6 +4,7 @@ To add one, write a generator of remarks, and call it from ``check``.
 """
 
 import re
+import socket
 from collections.abc import Iterator
 from typing import Final
 
@@ -20,6 +21,10 @@ from kvnode.server.core.feature_levels import LEVEL, LEVEL_FLOOR
 from kvnode.server.core.features import RELEASES
 
 _NEEDS_FLOOR: Final = f"A rolling upgrade needs feature level {LEVEL_FLOOR}"
+_NO_WAY_BACK: Final = (
+    f"A leader of this version raises the level to {LEVEL_FLOOR} immediately, after which you can go back "
+    "only by restoring a snapshot. Save one first."
+)
 _FIRST_WITH_TMP: Final = "0.3.0"
 """The pods of earlier charts cannot write to ``/tmp``."""
 
@@ -34,6 +39,7 @@ def check(upgrade: Upgrade) -> list[Remark]:
         remarks += _below_floor(upgrade, cluster)
         remarks += _level_steps(upgrade, cluster)
         remarks += _missing_members(upgrade, cluster)
+        remarks += _other_directory(upgrade.node, cluster)
         remarks += _restarts(upgrade, cluster)
     return sorted(dict.fromkeys(remarks), key=lambda remark: list(Kind).index(remark.kind))
 
@@ -80,6 +86,10 @@ def _without_report(upgrade: Upgrade, cluster: NoReport) -> Iterator[Remark]:
             + _full_stop(upgrade, version)
         )
     else:
+        if upgrade.identity is not None and upgrade.identity.level < LEVEL_FLOOR:
+            yield step(
+                f"{_NEEDS_FLOOR}, but the node's data has level {upgrade.identity.level}. {_NO_WAY_BACK}"
+            )
         hint = "" if upgrade.release else ". To query another address, pass --http-addr."
         reason = cluster.reason.rstrip(".")
         yield undecided(f"The cluster and its feature level were not checked: {reason}{hint}")
@@ -119,10 +129,7 @@ def _below_floor(upgrade: Upgrade, cluster: ClusterState) -> Iterator[Remark]:
             "If that names an unreachable member, start or remove it first."
         )
     else:
-        yield step(
-            f"A leader of this version raises the feature level from {cluster.level} to {LEVEL_FLOOR} "
-            "immediately, after which only a snapshot leads back. Save one first."
-        )
+        yield step(f"The cluster is at feature level {cluster.level}. {_NO_WAY_BACK}")
     if too_old is not None:
         yield undecided(
             f"The other steps of the releases after {too_old.version} were not checked. See CHANGELOG.md and "
@@ -159,11 +166,37 @@ def _is_before(version: str, other: str) -> bool:
 
 
 def _missing_members(upgrade: Upgrade, cluster: ClusterState) -> Iterator[Remark]:
-    names = [each.name for each in cluster.members if not each.version]
-    if names and not upgrade.stops_all:
+    down = [each.name for each in cluster.members if not each.version]
+    if not down or upgrade.stops_all:
+        return
+    missing = f"Not connected: {', '.join(down)}."
+    running = cluster.voters - set(down)
+    is_needed = running != cluster.voters and len(running) == len(cluster.voters) // 2 + 1
+    # A rollout of Helm waits for the pod that is down, and may be its repair.
+    if (
+        is_needed
+        and upgrade.release is None
+        and any(each.name in running for each in upgrade.replaced)
+    ):
+        yield blocker(
+            f"{missing} Stopping this voter too would end the quorum. Start or remove the others first, or "
+            "accept the outage with --stop-all."
+        )
+    else:
         yield step(
-            f"Not connected: {', '.join(names)}. Stopping another voter may end the quorum, and the upgrade "
-            "is not finalized while a member is down. Start or remove it first, unless this is its repair."
+            f"{missing} The upgrade is not finalized while a member is down, and stopping another voter may "
+            "end the quorum. Start or remove it first, unless this is its repair."
+        )
+
+
+def _other_directory(node: NodeSettings, cluster: ClusterState) -> Iterator[Remark]:
+    if node.config is None or not node.lacks_data:
+        return
+    name = node.config.node_name or socket.gethostname()
+    if any(each.name == name and each.version for each in cluster.members):
+        yield blocker(
+            f"{name} is running, but its data is not in {node.config.data_dir}, so it would start empty. "
+            "Correct data_dir, or run the check on that node's host."
         )
 
 
@@ -195,8 +228,8 @@ def _changed_settings(upgrade: Upgrade, cluster: ClusterState, member: Member) -
     for change in client_lockouts(running, config):
         if upgrade.release is None:
             yield blocker(
-                f"{change}. Undo that setting for the upgrade. If it is intended, first restart the node "
-                "with it on the present version."
+                f"{change}. Keep the present value for the upgrade. If the change is intended, "
+                "first restart the node with it on the present version."
             )
         else:  # Helm's values are a choice, whereas a file may have been edited long ago
             yield step(f"{change}.")

@@ -43,6 +43,8 @@ class ClusterState(NamedTuple):
     restart_obstacles: Mapping[str, str] = {}
     """The reasons why members could not open their data again, by member."""
     peer_addresses: Sequence[str] = ()
+    voters: frozenset[str] = frozenset()
+    """The voters' names, as far as they are known."""
 
     @property
     def leader(self) -> Member | None:
@@ -178,7 +180,8 @@ async def _with_reports(kv: KvnodeClient, state: ClusterState) -> ClusterState:
             if condition["code"] == "restart_would_fail"
         }
         addresses = [str(node["address"]) for node in nodes if node.get("membership")]
-        return state._replace(restart_obstacles=obstacles, peer_addresses=addresses)
+        voters = frozenset(str(node["name"]) for node in nodes if node.get("membership") == "voter")
+        return state._replace(restart_obstacles=obstacles, peer_addresses=addresses, voters=voters)
     return state
 
 

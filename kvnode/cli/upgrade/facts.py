@@ -47,6 +47,8 @@ class Upgrade(NamedTuple):
     """The address that the node chooses for want of a default route, unless that is loopback."""
     handshake: Handshake | None = None
     """None unless the node is known to have peers, and its credentials are on this host."""
+    identity: IdentityRecord | None = None
+    """The identity in the node's data directory."""
 
 
 def on_host(words: Sequence[str], access: ClusterAccess, *, stops_all: bool) -> Upgrade:
@@ -66,7 +68,7 @@ def on_host(words: Sequence[str], access: ClusterAccess, *, stops_all: bool) -> 
         replaced = [each for each in cluster.members if each.node_id == identity.node_id]
         if not replaced and any(each.node_id for each in cluster.members):
             cluster = NoReport(f"{identity.name} is not a member of the cluster that responded")
-    upgrade = Upgrade(node, cluster, replaced, stops_all)
+    upgrade = Upgrade(node, cluster, replaced, stops_all, identity=identity)
     if node.config is None or node.errors or node.host_errors:
         return upgrade
     upgrade = upgrade._replace(new_address=_new_address(node.config))
@@ -104,13 +106,16 @@ def _read_settings(words: Sequence[str]) -> NodeSettings:
 
 def _with_directory(node: NodeSettings) -> tuple[NodeSettings, IdentityRecord | None]:
     """Add what the data directory shows, and return the identity in it."""
-    if node.config is None:
+    config = node.config
+    if config is None:
         return node, None
-    directory = node.config.data_dir
+    reason = "the settings have no data_dir"
     try:
-        if directory and (identity := check_directory(node.config)):
+        if config.data_dir and (identity := check_directory(config)):
             return node, identity
-        reason = f"{directory} has no node's data" if directory else "the settings have no data_dir"
+        if config.data_dir:
+            reason = f"{config.data_dir} has no node's data"
+            node = node._replace(lacks_data=True)
     except (DiskFailed, OSError) as error:
         reason = f"{error}. Run the check as the node's user"
     except MustStop as error:

@@ -24,7 +24,7 @@ def client_lockouts(running: Settings, config: Config) -> Iterator[str]:
     elif before.acl_enabled and before.is_weaker_than(after):
         yield "Tokens would lose access, because of acl_enable_key_list_policy or acl_protect_sessions"
     if running.get("dns_port", -1) > 0 and config.dns_port not in (0, running["dns_port"]):
-        yield f"DNS clients would be locked out, because port {running['dns_port']} closes"
+        yield f"DNS clients would be locked out, because port {running['dns_port']} closes (dns_port)"
     if running.get("datacenter", config.datacenter).lower() != config.datacenter.lower():
         yield f"Clients that name the datacenter {running['datacenter']} would be locked out"
     listeners = {each.port: each for each in http_listeners(config)}
@@ -36,11 +36,12 @@ def client_lockouts(running: Settings, config: Config) -> Iterator[str]:
             continue
         clients, listener = f"Clients of port {port} would be locked out", listeners.get(port)
         if listener is None:
-            yield f"{clients}, because it closes"
+            yield f"{clients}, because it closes (http_port, tls_port)"
         elif listener.is_tls != is_tls:
-            yield f"{clients}, because it changes to {'HTTPS' if listener.is_tls else 'plain HTTP'}"
+            protocol = "HTTPS" if listener.is_tls else "plain HTTP"
+            yield f"{clients}, because tls_http or tls_cert_file changes it to {protocol}"
         elif is_loopback(listener.hosts) and not is_loopback(hosts):
-            yield f"{clients}, because it listens only on loopback"
+            yield f"{clients}, because the setting client limits it to loopback"
         elif is_tls and config.tls_verify_clients and not running.get("tls_verify_clients"):
             yield f"{clients} unless they have a certificate, because of tls_verify_clients"
 

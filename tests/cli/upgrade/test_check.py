@@ -11,7 +11,7 @@ from kvnode.server.core.feature_levels import LEVEL, LEVEL_FLOOR
 from kvnode.server.replication.disk.files import OsFileSystem
 from kvnode.server.replication.disk.identity import StoredIdentity, write_identity
 from kvnode.server.replication.ports import IdentityRecord
-from tests.support.upgrade_reports import BELOW, OLD, PREVIOUS, UNKNOWN, fake_nodes, status
+from tests.support.upgrade_reports import BELOW, DENIED, OLD, PREVIOUS, UNKNOWN, fake_nodes, status
 
 SOUND = status(LEVEL_FLOOR, PREVIOUS, PREVIOUS)
 
@@ -124,3 +124,34 @@ def test_address_of_another_host_blocks():
 def test_odd_response_is_undecided(tmp_path, changes):
     code, output = check(*data_of(tmp_path), node=SOUND | changes)
     assert (code, "Undecided" in output) == (0, True)
+
+
+@pytest.mark.parametrize(
+    ("builds", "node_id", "options", "code"),
+    [
+        ([PREVIOUS, PREVIOUS, UNKNOWN], "id-0", [], 1),
+        ([PREVIOUS, PREVIOUS, UNKNOWN], "id-0", ["--stop-all"], 0),
+        ([PREVIOUS, PREVIOUS, UNKNOWN], "id-2", [], 0),
+        ([PREVIOUS, UNKNOWN, UNKNOWN], "id-0", [], 0),
+        ([PREVIOUS] * 4 + [UNKNOWN], "id-0", [], 0),
+        ([PREVIOUS] * 2, "id-0", [], 0),
+    ],
+    ids=["needed", "accepted", "repair", "no quorum", "five", "two"],
+)
+def test_voter_that_the_quorum_needs_is_not_stopped(tmp_path, builds, node_id, options, code):
+    voters = [
+        {"name": f"kvnode-{n}", "address": "", "membership": "voter"} for n in range(len(builds))
+    ]
+    node = status(LEVEL_FLOOR, *builds) | {"/pods": (200, voters)}
+    assert check(*options, *data_of(tmp_path, node_id), node=node)[0] == code
+
+
+@pytest.mark.parametrize(("name", "code"), [("kvnode-0", 1), ("kvnode-1", 0), ("new", 0)])
+def test_empty_directory_blocks_only_a_running_node(tmp_path, name, code):
+    node = status(LEVEL_FLOOR, PREVIOUS, UNKNOWN)
+    assert check("--", f"--data-dir={tmp_path}", f"--node-name={name}", node=node)[0] == code
+
+
+def test_old_data_is_named_without_a_token(tmp_path):
+    code, output = check(*data_of(tmp_path, level=BELOW), node=DENIED)
+    assert (code, "only by restoring a snapshot" in output) == (0, True)

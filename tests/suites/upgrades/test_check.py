@@ -69,7 +69,7 @@ async def test_bad_upgrades_are_stopped_and_a_sound_one_passes(tmp_path: Path, f
             (["--peer-secret="], "its peer secret does not fit"),
             ([f"{SECRET}x"], "the peer secrets differ"),
             (["--tls-server-name=other.example"], "is not valid for other.example"),
-            (["--tls-http=false"], "changes to plain HTTP"),
+            (["--tls-http=false"], "changes it to plain HTTP"),
             (["--tls-peers=off"], "require TLS from their peers"),
             (["--tls-verify-clients"], "unless they have a certificate"),
         ):
@@ -135,7 +135,7 @@ async def test_unfinalized_cluster_is_stopped_and_finalizing_names_its_effects(
         assert "history_keep_s" in remarks["step"]
         assert "no Address" in remarks["step"]
         direct = await check(node, "--direct-clients", token=node.token, options=("--stop-all",))
-        assert (direct[0], "only a snapshot leads back" in direct[1]["step"]) == (0, True)
+        assert (direct[0], "only by restoring a snapshot" in direct[1]["step"]) == (0, True)
 
         service = json.dumps({"Name": "homeless", "Port": 80})
         path = "/v1/agent/service/register"
