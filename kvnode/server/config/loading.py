@@ -404,7 +404,7 @@ def _acl_errors(config: Config) -> Iterator[str]:
     if config.acl_enabled and not config.read_replica and "acl_default_policy" not in config.given:
         yield (
             "--acl-default-policy (in Consul's files, acl.default_policy): required on a server with ACLs. "
-            "Set deny to reject what no rule allows, warn to allow and log it, or allow, which was the default "
+            "Set deny to reject what no rule allows, warn to allow and log it, or allow, the default "
             "before 0.10.0. An agent (--server=false) takes it from its servers"
         )
 
