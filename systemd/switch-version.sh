@@ -48,7 +48,7 @@ echo "kvnode $new did not start; journalctl -u kvnode has the reason." >&2
 [ "$target" != "$present" ] || exit 1
 [ -z "$earlier" ] || ln -sfnT "$earlier" $PREVIOUS
 systemctl stop kvnode
-systemctl reset-failed kvnode || true
+systemctl reset-failed kvnode 2>/dev/null || true # failed starts count toward a rate limit
 start "$present"
 echo "The node runs kvnode $old again." >&2
 exit 1
