@@ -35,6 +35,7 @@ NOT_RUN: Final = {
     "--watch": "never exits; tests/cli/children/test_user_command.py",
     "kvnode sync app/": "never exits; tests/cli/children/test_user_command.py",
     "/upgrade/finalize": "needs a cluster of two versions; tests/suites/upgrades",
+    "upgrade check /etc": "needs a host with an older node; tests/suites/deployment/test_systemd.py",
     "check-session": "needs a key, a lock and their indexes; tests/client/test_holding.py",
 }
 """Substrings that exclude a command, with the reasons. A newline is appended before matching."""

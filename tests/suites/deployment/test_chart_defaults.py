@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.support import released
+from tests.support.deployment import released_charts
 from tests.support.deployment.charts import CHART, CRDS, HELMS, helm, parsed, render, run, voters
 
 pytestmark = pytest.mark.integration
@@ -89,7 +89,8 @@ def test_only_default_acls_are_gated_and_only_kubectl_gates_the_pods(
 def test_reused_values_stay_open_and_gain_the_peer_secret(tmp_path: Path) -> None:
     """``--reuse-values`` replaces the chart's defaults with those of the installed one."""
     chart = shutil.copytree(CHART, tmp_path / "kvnode")
-    shutil.copy(released.tree(released.PREVIOUS) / "helm/kvnode/values.yaml", chart)
+    open_by_default = released_charts.load("0.9.0").defaults
+    (chart / "values.yaml").write_text(yaml.safe_dump(open_by_default))
     output = run("helm-4", "install", "kv", str(chart), "--dry-run=client").stdout
     assert SECRET in output
     assert "--acl-enabled" not in output
