@@ -52,7 +52,8 @@ class Swarm:
     """If set, nodes start on this version and are upgraded and downgraded individually."""
     release_level: int = LEVEL_FLOOR
     """The feature level that the release announces. A lower one imitates an older release, whose nodes are
-    upgraded one at a time against the manual's advice, and never downgraded.
+    upgraded one at a time against the manual's advice, and never downgraded. The release's own floor is the
+    lowest level that it can imitate.
     """
     apply_steps_max: int = 200
     """Apply steps per event-loop iteration. A low value spreads most batches over several."""
@@ -192,7 +193,8 @@ def draw(seed: int, *, mixed: bool | None = None, by_lease: bool | None = None) 
         operations=more.choice((200, 600, 2000)),
         workloads=workloads,
         release=PREVIOUS if mixed else "",
-        release_level=min(LEVEL_FLOOR, derive(seed, "release").randrange(2 * LEVEL_FLOOR)),
+        release_level=LEVEL_FLOOR
+        - (derive(seed, "release").randrange(2 * LEVEL_FLOOR) < LEVEL_FLOOR),
         apply_steps_max=in_turns.choice((1, 3, 20)) if slow else 200,
         write_at_once=in_turns.choice((0, 6, 20)) if slow else 2000,
         precompute_keys_min=derive(seed, "swarm/prepared").choice((1, 2, 1000)),
