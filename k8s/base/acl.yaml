@@ -106,7 +106,7 @@ spec:
         - |
           apply_application_token() {
             kvnode kubernetes apply-application-policy --policy=kvnode-applications-managed-by-helm --file=/etc/kvnode/access/application-policy.json
-            kvnode acl apply --owner=helm/applications --prune --keep-restored /etc/kvnode/access/applications.json
+            kvnode acl apply --owner=helm/applications --force --prune --keep-restored /etc/kvnode/access/applications.json
           }
           # Data that has the chart's ACLs without this token gets it only on request.
           policies=$(kvnode acl policy list --output json)
@@ -115,7 +115,7 @@ spec:
             *'[managed by helm]'*) echo "no token for applications; acl.applicationToken.enabled=true adds one" ;;
             *) apply_application_token ;;
           esac
-          exec kvnode acl apply --owner=helm --prune --keep-restored /etc/kvnode/access/access.json
+          exec kvnode acl apply --owner=helm --force --prune --keep-restored /etc/kvnode/access/access.json
         env:
         - name: CONSUL_HTTP_ADDR
           value: http://kvnode:8500

@@ -2,6 +2,8 @@
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from datetime import datetime
+from typing import Any
 
 from kvnode.cli.concurrency import map_concurrently
 from kvnode.client import KvnodeClient
@@ -13,12 +15,30 @@ def author_label(accessor: str, person: str, names: Mapping[str, str]) -> str:
     return f"{person} ({accessor[:8]})" if person else names.get(accessor) or accessor
 
 
+async def read_changes(kv: KvnodeClient, **query: Any) -> Any:
+    """Return the response of ``GET /v1/changes``. Empty parameters are omitted."""
+    await kv.requester.require_kvnode("the record of changes")
+    given = [
+        (name, value.isoformat() if isinstance(value, datetime) else str(value))
+        for name, value in query.items()
+        if value not in (None, "")
+    ]
+    return (await kv.requester.request("GET", "/v1/changes", given, safe=True)).json()
+
+
+async def _deleted_tokens(kv: KvnodeClient, name: str) -> list[dict[str, Any]]:
+    """Return the deleted tokens that the record has with this ID, or with this in their description."""
+    found = await read_changes(kv, kind="token,login", name=name, limit=0)
+    return [change["Old"] for change in found["Changes"] if not change["New"]]
+
+
 async def author_names(kv: KvnodeClient, accessors: Iterable[str]) -> dict[str, str]:
-    """Return the descriptions of the tokens that exist and that the caller may read."""
+    """Return the descriptions of the tokens that the caller may read, including deleted ones."""
 
     async def read(accessor: str) -> None:
         with suppress(BadRequest):
-            tokens.append(await kv.acl_get("token", accessor) or {})
+            token = await kv.acl_get("token", accessor)
+            tokens.extend([token] if token else await _deleted_tokens(kv, accessor))
 
     tokens = []
     with suppress(BadRequest):
@@ -31,15 +51,19 @@ async def author_names(kv: KvnodeClient, accessors: Iterable[str]) -> dict[str, 
 
 async def accessor_of(kv: KvnodeClient, description: str) -> str:
     """Find a token by its description, which the table shows but the history does not have."""
-    tokens = []
+
+    def matching(tokens: Iterable[Mapping[str, Any]]) -> set[str]:
+        return {
+            token["AccessorID"]
+            for token in tokens
+            if token.get("Description", "").casefold() == description.casefold()
+        }
+
+    accessors: set[str] = set()
     with suppress(BadRequest):
-        tokens.append(await kv.acl_self())
-        tokens += await kv.acl_list("token")
-    accessors: set[str] = {
-        token["AccessorID"]
-        for token in tokens
-        if token.get("Description", "").casefold() == description.casefold()
-    }
+        accessors |= matching([await kv.acl_self()])
+        accessors |= matching(await kv.acl_list("token"))
+        accessors = accessors or matching(await _deleted_tokens(kv, description))
     if len(accessors) > 1:
         raise BadRequest(
             f"several tokens have the description {description!r}; pass an accessor ID instead"

@@ -91,14 +91,16 @@ class Acl:
         fields: Mapping[str, Any],
         *,
         keep_management: bool = False,
+        cas: int | None = None,
     ) -> dict[str, Any]:
         """Replace an ACL object, and return it. Omitted fields are cleared.
 
         With ``keep_management``, kvnode rejects a change after which no token could manage the ACLs.
+        With ``cas``, it rejects the change unless the object has this ``ModifyIndex``. Consul ignores both.
         """
         try:
             return await self._object(
-                "PUT", _path(kind, object_id), fields, _guard(keep_management)
+                "PUT", _path(kind, object_id), fields, _guard(keep_management, cas)
             )
         except BadRequest as error:
             if kind == "templated-policy" and error.reason == Reason.METHOD_NOT_ALLOWED:
@@ -106,10 +108,15 @@ class Acl:
             raise
 
     async def acl_delete(
-        self, kind: AclKind, object_id: str, *, keep_management: bool = False
+        self,
+        kind: AclKind,
+        object_id: str,
+        *,
+        keep_management: bool = False,
+        cas: int | None = None,
     ) -> None:
-        """Delete an ACL object. See ``acl_update`` for ``keep_management``."""
-        await self.requester.request("DELETE", _path(kind, object_id), _guard(keep_management))
+        """Delete an ACL object. See ``acl_update`` for the conditions."""
+        await self.requester.request("DELETE", _path(kind, object_id), _guard(keep_management, cas))
 
     async def acl_clone_token(self, accessor_id: str, *, description: str = "") -> dict[str, Any]:
         """Create a token with the permissions of another one, and return it."""
@@ -150,8 +157,9 @@ class Acl:
         return _parse(reply.body)
 
 
-def _guard(keep_management: bool) -> list[tuple[str, str]]:
-    return [("keep-management", "")] if keep_management else []
+def _guard(keep_management: bool, cas: int | None) -> list[tuple[str, str]]:
+    query = [("keep-management", "")] if keep_management else []
+    return query if cas is None else [*query, ("if-index", str(cas))]
 
 
 def _checked(kind: str) -> str:

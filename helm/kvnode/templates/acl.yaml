@@ -105,7 +105,7 @@ apply_application_token() {
   {{- else }}
   kvnode acl apply --owner=helm/application-policy --prune /etc/kvnode/access/application-policy.json
   {{- end }}
-  kvnode acl apply --owner=helm/applications --prune --keep-restored /etc/kvnode/access/applications.json
+  kvnode acl apply --owner=helm/applications --force --prune --keep-restored /etc/kvnode/access/applications.json
 }
 {{- if kindIs "bool" .Values.acl.applicationToken.enabled }}
 apply_application_token
@@ -122,7 +122,7 @@ esac
 # After a rollback, the token of a later revision stays, but not the access that its rules have added.
 {{ include "kvnode.applyAppPolicy" . }}
 {{- end }}
-exec kvnode acl apply --owner=helm --prune --keep-restored /etc/kvnode/access/access.json
+exec kvnode acl apply --owner=helm --force --prune --keep-restored /etc/kvnode/access/access.json
 {{- end -}}
 
 {{/* Arguments: (list $ script). */}}

@@ -111,9 +111,12 @@ def _with_files(value: Any, field: str = "") -> Any:
         return [_with_files(item, field) for item in value]
     if isinstance(value, str) and value.startswith("@/"):
         try:
-            return trim(decode_text(Path(value[1:]).read_bytes()))
+            text = trim(decode_text(Path(value[1:]).read_bytes()))
         except (OSError, ValueError) as error:
             fail(f"{value[1:]}: {getattr(error, 'strerror', None) or error}", code=2)
+        if not text and field.lower() in ("rules", "template"):
+            fail(f'{value[1:]} is empty; to have no rules, write {field}: ""', code=2)
+        return text
     warn_about_reference(field, value, 'write an absolute path, as in "@/etc/kvnode/secret"')
     return value
 

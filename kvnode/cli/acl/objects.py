@@ -10,6 +10,7 @@ import typer
 
 from kvnode.cli.acl.text import Item, folded, format_list, format_object
 from kvnode.cli.connection import ClusterAccess
+from kvnode.cli.inputs import argument_text
 from kvnode.cli.output import ask, emit, emit_json, emit_text, fail, print_message
 from kvnode.cli.streams import is_interactive
 from kvnode.client import KvnodeClient
@@ -51,6 +52,9 @@ NoMerge = Annotated[bool, typer.Option("--no-merge", help="Clear the fields that
 Yes = Annotated[
     bool, typer.Option("--yes", help="Do not ask if no token could manage the ACLs afterwards.")
 ]
+Force = Annotated[
+    bool, typer.Option("--force", help="Go on even if the change is probably a mistake.")
+]
 
 
 @dataclass(frozen=True)
@@ -82,19 +86,48 @@ def id_of(kind: AclKind, item: Item) -> str:
     return str(item[_ID_FIELDS.get(kind, "ID")])
 
 
-def warn_about_rules(kind: AclKind, fields: Item) -> None:
-    """Print a warning if a rule of a policy or template has a pattern that is matched literally."""
+def read_rules(given: str | None, *, force: bool) -> str | None:
+    """Return the text of ``--rules``. Exit with 2 if it is empty, as after a failed command in a pipe."""
+    rules = given and argument_text(given)
+    if rules is not None and not rules.strip() and not force:
+        fail("nothing was written: --rules is empty; to have no rules, pass --force", code=2)
+    return rules
+
+
+def rules_problem(kind: AclKind, fields: Item, former: Item | None = None) -> list[str]:
+    """Return why new rules probably do not match what their author expects. Unchanged ones only warn."""
     from kvnode.server.core.acl.advice import warning_for  # slow to import
     from kvnode.server.core.acl.rules import parse_stored_rules
 
     is_template = kind == "templated-policy"
-    name, text = map(fields.get, ("TemplateName", "Template") if is_template else ("Name", "Rules"))
+    name, field = ("TemplateName", "Template") if is_template else ("Name", "Rules")
     try:
-        rules = parse_stored_rules(text or "").rules
+        rules = parse_stored_rules(fields.get(field) or "").rules
     except ValueError:
-        return  # the server reports the syntax error
-    if warning := warning_for(rules, is_template=is_template):
-        print_message(f"warning: {kind.replace('-', ' ')} {name}: {warning}")
+        return []  # the server reports the syntax error
+    if not (warning := warning_for(rules, is_template=is_template)):
+        return []
+    problem = f"{kind.replace('-', ' ')} {fields.get(name)}: {warning}"
+    if former and former.get(field) == fields[field]:
+        print_message(f"warning: {problem}")
+        return []
+    return [problem]
+
+
+def stop_if_doubtful(problems: Sequence[str], *, force: bool, dry_run: bool = False) -> None:
+    """Print the problems of a change, and exit with 1 unless it is forced or a dry run."""
+    for problem in problems:
+        print_message(f"warning: {problem}" if force or dry_run else problem)
+    if problems and not force:
+        if not dry_run:
+            fail("nothing was written; pass --force to go on anyway")
+        print_message("warning: applying this file requires --force")
+
+
+def with_checked_rules(kind: AclKind, fields: Item, former: Item | None, *, force: bool) -> Item:
+    """Return the fields of a policy or a template, or exit if ``rules_problem`` finds one."""
+    stop_if_doubtful(rules_problem(kind, fields, former), force=force)
+    return fields
 
 
 def given(**fields: object) -> Item:

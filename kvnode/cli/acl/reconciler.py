@@ -18,7 +18,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvnode.cli.acl.file import KINDS, AclFile
 from kvnode.cli.acl.login_advice import warn_about_binding, warn_about_provider
-from kvnode.cli.acl.objects import asking_before_lockout, id_of, replacing, warn_about_rules
+from kvnode.cli.acl.objects import (
+    asking_before_lockout,
+    id_of,
+    replacing,
+    rules_problem,
+    stop_if_doubtful,
+)
 from kvnode.cli.acl.restored import Objects, read_origin
 from kvnode.cli.acl.text import Item
 from kvnode.cli.cluster.quotas import FIELDS, Limits, limits_by_prefix, list_quotas, write_quota
@@ -81,9 +87,16 @@ class Reconciler:
     """Applies one document. An empty ``owner`` leaves the objects unmarked."""
 
     def __init__(
-        self, cluster: ClusterAccess, kv: KvnodeClient, owner: str, *, yes: bool = False
+        self,
+        cluster: ClusterAccess,
+        kv: KvnodeClient,
+        owner: str,
+        *,
+        yes: bool = False,
+        force: bool = False,
     ) -> None:
         self._cluster, self._kv, self._owner = cluster, kv, owner
+        self._force = force
         self._asking = partial(asking_before_lockout, yes=yes)
 
     async def apply(
@@ -134,9 +147,12 @@ class Reconciler:
                 raise BadRequest(
                     "--prune would delete the token that runs this command; use another token"
                 )
-        for kind, wanted, _ in steps:
-            if kind in ("policy", "templated-policy"):
-                warn_about_rules(kind, wanted)
+        problems = list(self._wider_rules(steps, obsolete, listed.get("binding-rule", ())))
+        for kind, wanted, existing in steps:
+            if kind in ("policy", "templated-policy") and rules_problem(kind, wanted):
+                former = existing and await self._in_full(kind, existing)
+                problems += rules_problem(kind, wanted, former)
+        stop_if_doubtful(problems, force=self._force, dry_run=dry_run)
         async for change in self._apply_quotas(file.quotas, dry_run=dry_run):
             yield change
         async for change in (self._predict if dry_run else self._write_changed)(steps, listed):
@@ -147,16 +163,17 @@ class Reconciler:
             yield ObjectChange(kind.replace("-", " "), _name(kind, item), "deleted")
         for kind, item in kept:
             yield ObjectChange(kind.replace("-", " "), _name(kind, item), "kept")
-        self._warn_about_wider_rules(steps, obsolete, listed.get("binding-rule", ()))
         await self._warn_about_logins(steps)
 
-    def _warn_about_wider_rules(
+    def _wider_rules(
         self, steps: list[_Step], obsolete: list[tuple[AclKind, Item]], rules: tuple[Item, ...]
-    ) -> None:
-        """Warn about remaining rules that give the binding of one of the file's rules to more logins.
+    ) -> Iterator[str]:
+        """Describe the remaining rules that give the binding of one of the file's rules to more logins.
 
         A new pattern or selector makes a new rule, so restricting a rule can leave its former version.
+        If the file adds no such rule, that version only causes a warning.
         """
+        added = [item for kind, item, existing in steps if kind == "binding-rule" and not existing]
         wanted: dict[tuple[str, ...], list[Item]] = {}
         for kind, item, _ in steps:
             if kind == "binding-rule":
@@ -173,11 +190,15 @@ class Reconciler:
                 and rule["ID"] not in deleted
                 and not any(_covers(each, rule) for each in alike)
             ):
-                print_message(
-                    f"warning: binding rule {rule['BindName']}: a rule that is not in the file stays in "
+                problem = (
+                    f"binding rule {rule['BindName']}: a rule that is not in the file stays in "
                     "force, and may admit logins that the file excludes; remove it with "
                     f"kvnode acl binding-rule delete --id {rule['ID']}"
                 )
+                if any(each in added for each in alike):
+                    yield problem
+                else:
+                    print_message(f"warning: {problem}")
 
     async def _warn_about_logins(self, steps: list[_Step]) -> None:
         """Check the logins last, so that a slow provider cannot delay or prevent a change."""

@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 
 from kvnode.cli.acl.file import read_acl_file
-from kvnode.cli.acl.objects import Yes
+from kvnode.cli.acl.objects import Force, Yes
 from kvnode.cli.acl.reconciler import ObjectChange, Reconciler, is_owner_name
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, print_message
@@ -38,6 +38,7 @@ def apply(
         bool,
         typer.Option("--dry-run", help="Validate the file and print the changes, but make none."),
     ] = False,
+    force: Force = False,
     yes: Yes = False,
     output: OutputOption = Output.text,
 ) -> None:
@@ -64,7 +65,7 @@ def apply(
     changes: list[ObjectChange] = []
 
     async def apply_all(kv: KvnodeClient) -> None:
-        async for change in Reconciler(cluster, kv, owner, yes=yes).apply(
+        async for change in Reconciler(cluster, kv, owner, yes=yes, force=force).apply(
             document, prune=prune, dry_run=dry_run, keep_restored=keep_restored
         ):
             changes.append(change)

@@ -9,8 +9,8 @@ from kvnode.cli.acl import objects
 from kvnode.cli.acl.grants import repeatable
 from kvnode.cli.acl.objects import Description, Display, Format, FormatOption, Id, Name, NoMerge
 from kvnode.cli.acl.text import Item
+from kvnode.cli.acl.undo import undo_command
 from kvnode.cli.connection import ClusterAccess
-from kvnode.cli.inputs import argument_text
 
 app = typer.Typer(help="Manage policies, which contain rules.", no_args_is_help=True)
 
@@ -28,13 +28,14 @@ class _Options:
         list[str] | None,
         repeatable("--valid-datacenter", "NAME", "Datacenter in which the policy applies"),
     ] = None
+    force: objects.Force = False
 
     def fields(self, name: str) -> Item:
         """Return the API's fields for the options that were given."""
         return objects.given(
             Name=name or None,
             Description=self.description,
-            Rules=self.rules and argument_text(self.rules),
+            Rules=objects.read_rules(self.rules, force=self.force),
             Datacenters=self.datacenters or None,
         )
 
@@ -46,10 +47,8 @@ def create(cluster: ClusterAccess, name: Name, options: _Options, display: Displ
     Examples: kvnode acl policy create --name shop --rules 'key_prefix "shop/" { policy = "write" }' ·
     kvnode acl policy create --name shop --rules @shop.hcl
     """
-    fields = options.fields(name)
-    created = cluster.call(lambda kv: kv.acl_create("policy", fields))
-    objects.warn_about_rules("policy", created)
-    display.show("policy", created)
+    fields = objects.with_checked_rules("policy", options.fields(name), None, force=options.force)
+    display.show("policy", cluster.call(lambda kv: kv.acl_create("policy", fields)))
 
 
 @app.command("read")
@@ -76,11 +75,15 @@ def update(
         "policy",
         policy_id,
         name,
-        lambda _, old: fields if no_merge else old | fields,
+        lambda _, old: objects.with_checked_rules(
+            "policy", fields if no_merge else old | fields, old, force=options.force
+        ),
         yes=yes,
     )
-    objects.warn_about_rules("policy", updated)
     display.show("policy", updated)
+
+
+app.command("undo")(undo_command("policy"))
 
 
 @app.command("delete")

@@ -8,8 +8,8 @@ from kvnode.cli.acl import objects
 from kvnode.cli.acl.grants import Variables, templates
 from kvnode.cli.acl.objects import Description, Display, Format, FormatOption, Name
 from kvnode.cli.acl.text import Item
+from kvnode.cli.acl.undo import undo_command
 from kvnode.cli.connection import ClusterAccess
-from kvnode.cli.inputs import argument_text
 from kvnode.client import KvnodeClient
 from kvnode.client.routes import path_segment
 from kvnode.errors import KvnodeError
@@ -32,6 +32,7 @@ def create(
     name: Name,
     rules: Annotated[str, _RULES],
     description: Description = None,
+    force: objects.Force = False,
     display: Display,
 ) -> None:
     """Create a template. In a key prefix, a slash must follow the variable.
@@ -39,7 +40,7 @@ def create(
     Examples: kvnode acl templated-policy create --name team --rules @team.hcl
     """
     fields = objects.given(
-        TemplateName=name, Template=argument_text(rules), Description=description
+        TemplateName=name, Template=objects.read_rules(rules, force=force), Description=description
     )
 
     async def run(kv: KvnodeClient) -> Item:
@@ -47,11 +48,11 @@ def create(
             raise KvnodeError(
                 f"the templated policy {name} already exists; use update to change it"
             )
-        return await kv.acl_create(_KIND, fields)
+        return await kv.acl_create(
+            _KIND, objects.with_checked_rules(_KIND, fields, None, force=force)
+        )
 
-    created = cluster.call(run)
-    objects.warn_about_rules(_KIND, created)
-    display.show(_KIND, created)
+    display.show(_KIND, cluster.call(run))
 
 
 @app.command("read")
@@ -80,14 +81,24 @@ def update(
     name: Name,
     rules: Annotated[str | None, _RULES] = None,
     description: Description = None,
+    force: objects.Force = False,
     yes: objects.Yes = False,
     display: Display,
 ) -> None:
     """Change a template. Tokens that link it get the new rules immediately."""
-    fields = objects.given(Template=rules and argument_text(rules), Description=description)
-    updated = objects.update(cluster, _KIND, "", name, lambda _, old: old | fields, yes=yes)
-    objects.warn_about_rules(_KIND, updated)
+    fields = objects.given(Template=objects.read_rules(rules, force=force), Description=description)
+    updated = objects.update(
+        cluster,
+        _KIND,
+        "",
+        name,
+        lambda _, old: objects.with_checked_rules(_KIND, old | fields, old, force=force),
+        yes=yes,
+    )
     display.show(_KIND, updated)
+
+
+app.command("undo")(undo_command(_KIND))
 
 
 @app.command("delete")

@@ -2,13 +2,12 @@
 
 import json
 from collections.abc import Iterator, Mapping
-from datetime import datetime
 from itertools import islice
 from typing import Annotated, Any, Final
 
 import typer
 
-from kvnode.cli.authors import accessor_of, author_label, author_names
+from kvnode.cli.authors import accessor_of, author_label, author_names, read_changes
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.keys.line_diff import unified_lines
 from kvnode.cli.keys.moments import local_time, moment_option
@@ -65,10 +64,10 @@ def changes(
 ) -> None:
     """List who changed ACLs, quotas, limits, maintenance and members, or restored a backup, newest first.
 
-    Each change has its index, time and author, and a diff. For keys, use kvnode kv log.
+    Each change has its index, time and author, and a diff. For keys, use kvnode kv log. To put a policy
+    back, use kvnode acl policy undo.
 
-    Examples: kvnode changes --since 2h · kvnode changes --kind maintenance --name web ·
-    kvnode changes --old-rules 4711 | kvnode acl policy update --name web --rules -
+    Examples: kvnode changes --since 2h · kvnode changes --kind maintenance --name web
     """
     if old_rules is not None:
         _print_old_rules(cluster, old_rules)
@@ -77,9 +76,9 @@ def changes(
     async def read(kv: KvnodeClient) -> tuple[Any, dict[str, str]]:
         query = {"since": since, "until": until, "kind": ",".join(kind or ()), "name": name}
         query["limit"] = limit and limit + 1
-        found = await _read(kv, **query, author=author)
+        found = await read_changes(kv, **query, author=author)
         if author and not found["Changes"] and (accessor := await accessor_of(kv, author)):
-            found = await _read(kv, **query, author=accessor)
+            found = await read_changes(kv, **query, author=accessor)
         tokens = {each.get("Author", "") for each in found["Changes"] if "AuthorName" not in each}
         return found, await author_names(kv, tokens - {""})
 
@@ -97,18 +96,10 @@ def changes(
         print_message(note)
 
 
-async def _read(kv: KvnodeClient, **query: Any) -> Any:
-    await kv.requester.require_kvnode("the record of changes")
-    given = [
-        (name, value.isoformat() if isinstance(value, datetime) else str(value))
-        for name, value in query.items()
-        if value not in (None, "")
-    ]
-    return (await kv.requester.request("GET", "/v1/changes", given, safe=True)).json()
-
-
 def _print_old_rules(cluster: ClusterAccess, index: int) -> None:
-    found = cluster.call(lambda kv: _read(kv, since=index - 1, until=index, kind="policy,template"))
+    found = cluster.call(
+        lambda kv: read_changes(kv, since=index - 1, until=index, kind="policy,template")
+    )
     if found["Hidden"]:
         fail("this needs the permission acl:read", code=2)
     old = next((change["Old"] for change in found["Changes"] if change["Old"]), None)
@@ -175,9 +166,8 @@ def _notes(found: Any, listed: list[Change], *, has_more: bool) -> Iterator[str]
         yield f"ACLs may hide changes from this token: {', '.join(found['Hidden'])}"
     for change in listed:
         old, new = change["Old"], change["New"]
-        if change["Kind"] == "policy" and old and old["Rules"] != (new or {}).get("Rules"):
-            target = ("update", "--id", old["ID"]) if new else ("create", "--name", old["Name"])
-            show = command_line("changes", "--old-rules", str(change["Index"]))
-            write = command_line(f"acl policy {target[0]}", *target[1:], "--rules", "-")
-            yield f"to put back the rules of {old['Name']}: {show} | {write}"
+        if change["Kind"] == "policy" and old:
+            name = (new or old)["Name"]
+            undo = command_line("acl policy undo", "--name", name, str(change["Index"]))
+            yield f"to undo the change of {name}: {undo}"
             break

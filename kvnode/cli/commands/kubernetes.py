@@ -260,7 +260,7 @@ def apply_application_policy(
     async def apply(kv: KvnodeClient) -> None:
         if policies := await wanted_policies(kv, policy, chart, is_rollback=rollback):
             wanted = AclFile({"Policies": policies}, {})
-            async for change in Reconciler(cluster, kv, OWNER).apply(
+            async for change in Reconciler(cluster, kv, OWNER, force=True).apply(
                 wanted, prune=True, dry_run=False
             ):
                 done.append(change.describe())

@@ -44,8 +44,10 @@ class NativeCommand:
         """Run the command, and return its exit code."""
         # Consul's own wording for these is on stdout, or absent.
         imitating = IMITATES_CONSUL.set(self._name in (["maint"], ["force-leave"]))
-        # Consul's ACL commands never ask, and print the secrets that they receive.
-        implied = ("yes", "secrets") if self._name[:1] == ["acl"] else ()
+        # Consul's ACL commands never ask or doubt, and print the secrets that they receive.
+        implied: tuple[str, ...] = ("yes", "secrets") if self._name[:1] == ["acl"] else ()
+        if implied and self._name[-1] in ("create", "update"):
+            implied += ("force",)
         options = [f"--{name}" for name in implied if name in self.flags]
         try:
             words = [*self._name, *options, *self._translated_words()]

@@ -402,6 +402,23 @@ def test_dry_run_needs_only_read_access_and_warns_about_an_asterisk(
     assert 'warning: policy star: key "app/*" has no wildcard' in done.stderr
 
 
+def test_new_rule_with_an_asterisk_stops_before_any_write(url: str, tmp_path: Path) -> None:
+    star = {"Name": "secrets", "Rules": 'key_prefix "shop-secrets/*" { policy = "deny" }'}
+    access = {"Policies": [{"Name": "harmless"}, star]}
+    assert apply(url, tmp_path, access).exit_code == 1
+    assert apply(url, tmp_path, access, "--force").stderr.count(": created") == 2
+    unchanged = apply(url, tmp_path, access)
+    assert (unchanged.exit_code, "has no wildcard" in unchanged.stderr) == (0, True)
+    star["Rules"] = star["Rules"].replace("shop", "web")
+    assert apply(url, tmp_path, access).exit_code == 1
+
+
+def test_empty_file_of_rules_is_an_error(url: str, tmp_path: Path) -> None:
+    (tmp_path / "empty.hcl").touch()
+    done = apply(url, tmp_path, {"Policies": [{"Name": "e", "Rules": f"@{tmp_path}/empty.hcl"}]})
+    assert (done.exit_code, "empty.hcl is empty" in done.stderr) == (2, True)
+
+
 def test_prune_keeps_a_template_that_is_still_linked(url: str, tmp_path: Path) -> None:
     template = {"TemplateName": "linked", "Template": 'key "{{.Name}}" { policy = "read" }'}
     link = {"TemplateName": "linked", "TemplateVariables": {"Name": "a"}}
@@ -513,7 +530,7 @@ def test_team_of_the_example_finds_its_service(url: str, tmp_path: Path) -> None
         ({}, {"BindPattern": "/(.+)", "BindName": "builtin/node"}, "a", False),
     ],
 )
-def test_wider_rule_that_stays_in_force_gives_a_warning(
+def test_wider_rule_that_stays_in_force_stops_a_new_rule(
     url: str,
     tmp_path: Path,
     former: dict[str, str],
@@ -534,9 +551,10 @@ def test_wider_rule_that_stays_in_force_gives_a_warning(
     access = {"BindingRules": [rule | wanted]}
     for harmless in (method | access, {"BindingRules": [rule | former, rule | wanted]}):
         assert "stays in force" not in apply(url, tmp_path, harmless, first, "--dry-run").stderr
-    for flags in (["--dry-run"], []):
+    # The second stop shows that the first one wrote nothing. An unchanged file only warns.
+    for flags, stops in (["--dry-run"], 0), ([], 1), ([], 1), (["--force"], 0), ([], 0):
         done = apply(url, tmp_path, access, f"--owner={name}{owner}", *flags)
-        assert (done.exit_code, "stays in force" in done.stderr) == (0, is_warned)
+        assert (done.exit_code, "stays in force" in done.stderr) == (stops * is_warned, is_warned)
 
 
 def test_audiences_of_a_kubernetes_method_are_removed_only_on_request(

@@ -20,14 +20,18 @@ def test_edited_policy_is_traced_and_put_back(admin):
     assert re.match(r"\d+  \S+  update policy traced \(\S+\) by tracer\n", found.stdout)
     assert '\n    -  key_prefix "traced/" { policy = "write" }\n' in found.stdout
     assert '\n    +  key_prefix "traced/" { policy = "read" }\n' in found.stdout
-    show, write = re.search(r"traced: kvnode (.*) \| kvnode (.*)", found.stderr).groups()
-    admin(write, stdin=admin(show).stdout)
+    undo = re.search(r"traced: kvnode (.*)", found.stderr)[1]
+    assert admin(f"changes --old-rules {undo.split()[-1]}").stdout == BEFORE
+    admin(undo)
 
     listed = json.loads(admin("changes --kind policy --name traced -n 2 -o json").stdout)
     assert [each["new"]["Rules"] for each in listed["changes"]] == [BEFORE, AFTER]
     assert listed["changes"][1]["author_name"] == "tracer"
     assert listed["has_more"]
     admin("changes --old-rules 1", 1)
+
+    admin(f"acl token delete --accessor-id {json.loads(editor.stdout)['AccessorID']}")
+    assert admin("changes --author tracer --since 1h").stdout == found.stdout
 
 
 def test_hidden_changes_are_not_reported_as_none(admin):

@@ -600,8 +600,11 @@ def test_acl_job_prunes_and_restore_job_passes_its_timeout(tmp_path: Path) -> No
             "kubernetes apply-application-policy --policy=kvnode-applications-managed-by-helm "
             "--file=/etc/kvnode/access/application-policy.json"
         ),
-        "acl apply --owner=helm/applications --prune --keep-restored /etc/kvnode/access/applications.json",
-        "acl apply --owner=helm --prune --keep-restored /etc/kvnode/access/access.json",
+        (
+            "acl apply --owner=helm/applications --force --prune --keep-restored "
+            "/etc/kvnode/access/applications.json"
+        ),
+        "acl apply --owner=helm --force --prune --keep-restored /etc/kvnode/access/access.json",
         "snapshot inspect --timeout 9 a.snap",
         "snapshot restore --timeout 9 --once a.snap",
     ]

@@ -55,7 +55,7 @@ def test_edited_policy_and_maintenance_are_traced(terminal: Terminal) -> None:
     with Page("docs/operations/changes.md") as page:
         listed = terminal.follow(page.next("--since 2h"), varying=r"471\d")
         (index,) = re.findall(r"(?m)^(\d+) .* update policy", listed)
-        terminal.follow(page.next("--old-rules").edited("4711", index))
+        terminal.follow(page.next("policy undo").edited("4711", index))
         assert '"write"' in terminal.run("kvnode acl policy read --name shop")
 
 
@@ -70,7 +70,7 @@ def test_lost_management_token_is_replaced(terminal: Terminal) -> None:
             index = re.findall(r"reset index: (\d+)", terminal.fail(bootstrap))[0]
             file = f"~/kvnode-secure/kvnode-{number}/{page.inline('acl-bootstrap-reset')}"
             secret = secret_in(terminal.run(f"echo {index} > {file}; {bootstrap}"))
-            terminal.run(f"kvnode acl policy create --token {secret} --name p{number} --rules ''")
+            terminal.run(f"kvnode acl policy create --token {secret} --name p{number}")
 
 
 def test_teams_get_their_own_keys_and_a_job_logs_in(terminal: Terminal) -> None:

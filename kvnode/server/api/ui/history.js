@@ -40,13 +40,20 @@ export async function purgeHistory(key) {
 const descriptions = new Map(); // promises of token descriptions, by accessor ID
 keepCurrent({ load: () => descriptions.clear() });
 
+// Returns the deleted tokens that the record has with this ID, or with this in their description.
+async function deletedTokens(name) {
+  const { Changes } = await getJson(`../v1/changes?${new URLSearchParams({ kind: "token,login", name, limit: "0" })}`);
+  return Changes.filter(({ New }) => !New).map(({ Old }) => Old);
+}
+
 // Returns the start of a token's accessor ID, after the name of the person who has it. A token without a person
 // is shown by its description instead, if that can be read.
 export async function describeAuthor(accessor, person) {
   if (person) return `\u2068${person}\u2069 (token\u00a0${accessor.slice(0, 8)})`; // isolates right-to-left names
   if (may.readAcls && !descriptions.has(accessor)) {
     descriptions.set(accessor, apiRequest("GET", `../v1/acl/token/${encodeURIComponent(accessor)}?hide-secrets`)
-      .then((response) => response.json()).then(({ Description }) => Description).catch(() => ""));
+      .then((response) => response.json()).then(({ Description }) => Description)
+      .catch(async () => (await deletedTokens(accessor))[0]?.Description).catch(() => ""));
   }
   const description = accessor === ownToken()?.AccessorID ? ownToken().Description : may.readAcls && await descriptions.get(accessor);
   return description || `token ${accessor.slice(0, 8)}`;
@@ -57,7 +64,8 @@ export async function accessorOf(label) {
   const shown = /(?:^|\()token\s([0-9a-f]{8})\)?$/i.exec(label);
   if (shown) return shown[1];
   const tokens = hasAcls() && may.readAcls ? await getJson("../v1/acl/tokens?hide-secrets") : [ownToken()];
-  const matches = tokens.filter((token) => token?.Description?.trim().toLowerCase() === label.toLowerCase());
+  const isMatch = (token) => token?.Description?.trim().toLowerCase() === label.toLowerCase();
+  const matches = (tokens.some(isMatch) || !(hasAcls() && may.readAcls) ? tokens : await deletedTokens(label)).filter(isMatch);
   if (matches.length > 1) throw new Error(`Several tokens have the description “${label}”. Clear the filter, and click the author of a change instead.`);
   return matches[0]?.AccessorID;
 }

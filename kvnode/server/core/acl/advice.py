@@ -24,7 +24,7 @@ def warning_for(rules: Iterable[Rule], *, is_template: bool) -> str:
 def literal_warning(rules: Iterable[Rule], *, is_template: bool) -> str:
     """Return a warning about the first rule with a pattern that is matched literally, or else "".
 
-    Such rules are not rejected, because Consul accepts them, and a key can contain any character.
+    The API accepts such rules, because Consul accepts them, and a key can contain any character.
     """
     for rule in rules:
         if rule.resource == INTENTION:
@@ -43,7 +43,7 @@ def literal_warning(rules: Iterable[Rule], *, is_template: bool) -> str:
 def overlap_warning(rules: Iterable[Rule]) -> str:
     """Return a warning if a template grants two different names access to one resource, or else "".
 
-    Such a template is not rejected, because it is safe if its operator controls the names.
+    The API accepts such a template, because it is safe if its operator controls the names.
     """
     grants = [
         rule

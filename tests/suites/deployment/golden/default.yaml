@@ -180,11 +180,12 @@ spec:
         - sh
         - -euc
         - "apply_application_token() {\n  kvnode kubernetes apply-application-policy --policy=kvnode-applications-managed-by-helm
-          --file=/etc/kvnode/access/application-policy.json\n  kvnode acl apply --owner=helm/applications --prune --keep-restored
-          /etc/kvnode/access/applications.json\n}\n# Data that has the chart's ACLs without this token gets it only on request.\npolicies=$(kvnode
-          acl policy list --output json)\ncase $policies in\n  *'[managed by helm/application-policy]'*) apply_application_token
-          ;;\n  *'[managed by helm]'*) echo \"no token for applications; acl.applicationToken.enabled=true adds one\" ;;\n
-          \ *) apply_application_token ;;\nesac\nexec kvnode acl apply --owner=helm --prune --keep-restored /etc/kvnode/access/access.json\n"
+          --file=/etc/kvnode/access/application-policy.json\n  kvnode acl apply --owner=helm/applications --force --prune
+          --keep-restored /etc/kvnode/access/applications.json\n}\n# Data that has the chart's ACLs without this token gets
+          it only on request.\npolicies=$(kvnode acl policy list --output json)\ncase $policies in\n  *'[managed by helm/application-policy]'*)
+          apply_application_token ;;\n  *'[managed by helm]'*) echo \"no token for applications; acl.applicationToken.enabled=true
+          adds one\" ;;\n  *) apply_application_token ;;\nesac\nexec kvnode acl apply --owner=helm --force --prune --keep-restored
+          /etc/kvnode/access/access.json\n"
         env:
         - name: CONSUL_HTTP_ADDR
           value: http://kvnode:8500

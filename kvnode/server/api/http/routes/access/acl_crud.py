@@ -34,7 +34,7 @@ from kvnode.server.api.http.operations import (
     WatchCondition,
     Write,
 )
-from kvnode.server.api.http.parameters import FLAG, WRITING, Parameter
+from kvnode.server.api.http.parameters import FLAG, WRITING, Number, Parameter
 from kvnode.server.api.http.query_options import NO_OPTIONS, QueryOptions
 from kvnode.server.api.http.route_permissions import ACL_WRITE
 from kvnode.server.api.http.routes.access.acl_requests import stamp
@@ -63,6 +63,7 @@ from kvnode.server.core.store.commands.acl import (
     AclRow,
     AclWrite,
     read_acl_index,
+    read_acl_row,
     read_acl_rows,
     read_query_index,
 )
@@ -87,7 +88,8 @@ could prevent an auth method from ever being deleted.
 _KEEP_MANAGEMENT: Final = Parameter(
     "keep-management", "Fail with 409 if no token could manage the ACLs afterwards.", FLAG
 )
-CHANGING: Final = (*WRITING, _KEEP_MANAGEMENT)
+_IF_INDEX: Final = Number("if-index", "Fail with 409 unless the ACL object has this ModifyIndex.")
+CHANGING: Final = (*WRITING, _KEEP_MANAGEMENT, _IF_INDEX)
 """The parameters of a route that can take permissions from a token."""
 _LOCKOUT: Final = "this would leave no token that can manage the ACLs; nothing was changed"
 
@@ -219,11 +221,17 @@ class AclRows:
         return Read(NO_OPTIONS, propose)
 
     def _checked(self, command: AclWrite, request: Request | None) -> AclWrite:
-        """Return the command, unless it would lock out a caller that asked to be stopped."""
+        """Return the command, unless one of the conditions in ``CHANGING`` is false."""
+        if request is None:
+            return command
+        if (expected := _IF_INDEX.parse(request.options)) is not None:
+            rows = [(put.kind, put.row_id) for put in command.puts] or command.removals
+            row = read_acl_row(self._replica.store.acl_rows.get, *rows[0]) if rows else None
+            if expected != (row.modify_index if row else 0):
+                raise ApiError(409, f"the ModifyIndex is no longer {expected}; nothing was changed")
         access = enforced(self._access)
         if (
             access is not None
-            and request is not None
             and _KEEP_MANAGEMENT.is_given(request.options)
             and access.locks_out(request.secret, command)
         ):
