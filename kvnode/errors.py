@@ -12,6 +12,7 @@
     │   ├── TransactionFailed       a condition of a transaction was not met
     │   ├── Conflict                keys were changed again, so an undo or a plan was not applied
     │   │   └── StalePlan           the target of a saved plan has changed
+    │   ├── DoubtfulChange          a change is probably a mistake, and needs ``force``
     │   ├── BadPlan                 a plan cannot be saved, or its file is corrupt or for another cluster
     │   ├── PermissionDenied        the ACLs deny the request
     │   └── LevelTooLow             a member's version is too old for the feature
@@ -256,6 +257,18 @@ class StalePlan(Conflict):
     def __init__(self, keys: list[str], in_place: list[str]) -> None:
         super().__init__(keys)
         self.in_place = in_place
+
+
+class DoubtfulChange(BadRequest):
+    """A change is probably a mistake. Nothing was written; ``force=True`` writes it anyway.
+
+    Attributes:
+        doubts: The reasons.
+    """
+
+    def __init__(self, doubts: list[str]) -> None:
+        super().__init__(f"nothing was written: {'; also, '.join(doubts[:3])}")
+        self.doubts = doubts
 
 
 class BadPlan(BadRequest):

@@ -89,10 +89,18 @@ class PlanWriter:
     """Applies one plan. Deletions come last, so nothing is deleted unless all values are stored."""
 
     def __init__(
-        self, requester: Requester, plan: Plan, on_conflict: OnConflict, progress: Progress | None
+        self,
+        requester: Requester,
+        plan: Plan,
+        on_conflict: OnConflict,
+        progress: Progress | None,
+        *,
+        force: bool,
     ) -> None:
         self._requester = requester
         self._plan = plan = without_locks(plan).resolved(on_conflict)
+        if not force:
+            plan.check()
         self._on_conflict = on_conflict
         self._progress = progress
         self._limits = _TRANSACTION

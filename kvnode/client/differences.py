@@ -1,13 +1,15 @@
 """Compares two sets of keys, and decides which differences may be applied. This module does no I/O."""
 
 import os
-from collections.abc import Iterable, Mapping, Sequence, Set
+import shlex
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, field, replace
 from typing import Final, Literal, NamedTuple
 
+from kvnode.client.planning.exclusions import Exclusions, is_within
 from kvnode.client.results import KVPair
 from kvnode.client.routes import raw_value
-from kvnode.errors import BadRequest, Conflict
+from kvnode.errors import BadRequest, Conflict, DoubtfulChange
 
 LOCK_FLAGS: Final = 3304740253564472344
 SEMAPHORE_FLAGS: Final = 16210313421097356768
@@ -16,6 +18,9 @@ SEMAPHORE_FLAGS: Final = 16210313421097356768
 OnConflict = Literal["fail", "skip", "overwrite"]
 CHANGED_AGAIN: Final = "it was changed again"
 EXPIRED: Final = "its TTL expired"
+ERASED: Final = "its value was purged or has expired"
+TRIMMED: Final = "the history lacks its value"
+TRIMMED_KEYS: Final = "the history may lack deleted keys"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,7 +34,9 @@ class Source:
     gaps: Mapping[str, str] = field(default_factory=dict)
     """The prefixes under which further keys may exist, each with the reason. They prevent deletions."""
     has_ttls: bool = True
-    """False for a file, which cannot express TTLs. They are not compared then."""
+    """False for an export that omits TTLs. They are not compared then."""
+    lists: Set[str] | None = None
+    """The names of the lists, whose old items must not remain. By default, the keys' names tell them."""
 
     @property
     def incomplete_prefixes(self) -> Mapping[str, str]:
@@ -38,7 +45,7 @@ class Source:
 
     @classmethod
     def of(cls, items: Iterable[tuple[str, bytes | str] | tuple[str, bytes | str, int]]) -> Source:
-        """Return a complete source without TTLs. Each item is a name, a value and optionally flags."""
+        """Return a complete source of permanent keys. Each item is a name, a value and optionally flags."""
         pairs = {
             item[0]: KVPair(
                 key=item[0], value=raw_value(item[1]), flags=item[2] if len(item) == 3 else 0,
@@ -46,7 +53,7 @@ class Source:
             )
             for item in items
         }  # fmt: skip
-        return cls(prefix="", pairs=pairs, has_ttls=False)
+        return cls(prefix="", pairs=pairs, lists=frozenset())
 
     @classmethod
     def from_files(
@@ -67,16 +74,15 @@ class Source:
         """
         from kvnode.client.source_files import read_files
 
-        return cls.of(read_files(paths, file_format, document, variables, ini_dialect))
+        items = read_files(paths, file_format, document, variables, ini_dialect)
+        return replace(cls.of(items), lists=None)
 
-    def without(self, excluded: Sequence[str], prefix: str) -> Source:
+    def without(self, excluded: Exclusions, prefix: str) -> Source:
         """Return the source without some keys and folders, which are named as if it were at ``prefix``."""
 
         def included[T](items: Mapping[str, T]) -> dict[str, T]:
             return {
-                name: item
-                for name, item in items.items()
-                if not any(is_within(prefix + name, each) for each in excluded)
+                name: item for name, item in items.items() if not excluded.covers(prefix + name)
             }
 
         return replace(
@@ -141,10 +147,11 @@ class Basis:
     prefix: str
     prune: bool
     equal: tuple[KVPair, ...]
-    excluded: tuple[str, ...]
-    """The full names of the excluded keys and folders."""
-    unmatched: tuple[str, ...]
-    """The exclusions, as they were given, that select no key of the source or the target."""
+    exclusions: Exclusions
+    index: int = 0
+    """An index from before the target was read, or 0 if it is unknown."""
+    is_filtered: bool = False
+    """Whether ACLs may have hidden keys of the target."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -166,6 +173,10 @@ class Plan:
     """The keys, such as ``app-prod/db``, that reverting ``app`` changes although ``app/`` exists."""
     moves: tuple[Move, ...] = ()
     """The moves that an undo or a rollback reverts. See ``split_moves``."""
+    hazards: tuple[str, ...] = ()
+    """Internal: the ``doubts`` that no other field shows."""
+    prefix: str = field(default="", compare=False)
+    """The prefix of the keys."""
     basis: Basis | None = field(default=None, compare=False, repr=False)
     """Internal: the data that ``save_plan`` needs."""
 
@@ -181,6 +192,47 @@ class Plan:
         return tuple(
             move.index for move in self.moves if move.is_split(written, self.skipped.keys())
         )
+
+    @property
+    def discards_values(self) -> bool:
+        """Whether the plan replaces or deletes a key."""
+        return any(change.old for change in self.changes + self.conflicts)
+
+    @property
+    def doubts(self) -> tuple[str, ...]:
+        """The reasons why the plan is probably a mistake. With any, it is applied or saved only by force."""
+        doubts = list(self.hazards)
+        if self.neighbors:
+            folder = shlex.quote(self.prefix + "/")
+            doubts.append(
+                f"the prefix {self.prefix} also selects keys outside {folder}, such as "
+                f"{self.neighbors[0]}; write {folder} for only that folder"
+            )
+        written = {change.key for change in self.changes + self.conflicts}
+        doubts += [
+            f"write {move.index} is a move, and this reverts only one half of it, which may leave no "
+            "copy; undo it with a prefix that covers both halves"
+            for move in self.moves
+            if move.is_split(written, self.skipped.keys())
+            and not written.isdisjoint(move.created | move.overwritten)
+        ]
+        lost = [
+            f"{name or 'the root'}: {why}"
+            for name, why in sorted((*self.skipped.items(), *self.gaps.items()))
+            if why in (ERASED, TRIMMED, TRIMMED_KEYS)
+        ]
+        if lost and self.discards_values:
+            more = f"; and {len(lost) - 1} more" if len(lost) > 1 else ""
+            doubts.append(
+                f"this replaces or deletes keys, but can restore only a part of the earlier state "
+                f"({lost[0]}{more}); leave those keys out, or import from a backup"
+            )
+        return tuple(doubts)
+
+    def check(self) -> None:
+        """Raise ``DoubtfulChange`` if the plan has ``doubts``."""
+        if doubts := self.doubts:
+            raise DoubtfulChange(list(doubts))
 
     def in_write_order(self) -> list[Difference]:
         """Return the changes with the deletions last, so that an interruption loses no value."""
@@ -229,6 +281,7 @@ def compare(old: Source, new: Source, *, prune: bool = True) -> Plan:
         skipped=skipped,
         gaps={old.prefix + name: reason for name, reason in incomplete.items()},
         unchanged=len(names) - len(changes) - len(skipped),
+        prefix=old.prefix,
     )
 
 
@@ -253,37 +306,25 @@ def without_locks(plan: Plan) -> Plan:
     return _skipping(plan, locks)
 
 
-def plan_import(present: Source, source: Source, *, prune: bool, exclude: Iterable[str]) -> Plan:
+def plan_changes(present: Source, source: Source, *, prune: bool, exclude: Iterable[str]) -> Plan:
     """Return the changes that give ``present`` the keys of ``source``, except locks and excluded keys."""
     prefix = present.prefix
-    keys = [prefix + name for name in (*present.pairs, *source.pairs, *source.missing)]
-    names, unmatched = set[str](), []
-    for name in exclude:
-        readings = _full_names(name, prefix, source.prefix)
-        matched = [full for full in readings if any(is_within(key, full) for key in keys)]
-        # Every reading that matches counts, because excluding too little could copy a wrong value.
-        names.update(readings[:1], matched)
-        if not matched:
-            unmatched.append(name)
-    excluded = tuple(sorted(names))
-    present, source = present.without(excluded, prefix), source.without(excluded, prefix)
+    names = (*present.pairs, *source.pairs, *source.missing, *filter(None, source.gaps))
+    exclusions = Exclusions.of(exclude, prefix, source.prefix, [prefix + name for name in names])
+    present, source = present.without(exclusions, prefix), source.without(exclusions, prefix)
     plan = without_locks(compare(present, source, prune=prune))
-    differing = {change.key for change in plan.changes} | plan.skipped.keys()
+    skipped = {  # a lock is left alone in any case, so its unknown past is not a doubt
+        key: lock_reason(Difference(key, present.pairs.get(key[len(prefix) :]), None)) or why
+        for key, why in plan.skipped.items()
+    }
+    differing = {change.key for change in plan.changes} | skipped.keys()
     equal = tuple(
         pair
         for name, pair in present.pairs.items()
         if name in source.pairs and pair.key not in differing
     )
-    basis = Basis(
-        prefix=prefix, prune=prune, equal=equal, excluded=excluded, unmatched=tuple(unmatched)
-    )
-    return replace(plan, basis=basis)
-
-
-def _full_names(name: str, prefix: str, source_prefix: str) -> list[str]:
-    """Return the readings of an exclusion, shortest first: under either prefix, or relative."""
-    relative = {name.lstrip("/").removeprefix(start) for start in ("", prefix, source_prefix)}
-    return sorted((prefix + each for each in relative), key=len)
+    basis = Basis(prefix=prefix, prune=prune, equal=equal, exclusions=exclusions)
+    return replace(plan, skipped=skipped, hazards=tuple(exclusions.doubts()), basis=basis)
 
 
 def keys_beside_folder(plan: Plan, prefix: str) -> tuple[str, ...]:
@@ -292,11 +333,6 @@ def keys_beside_folder(plan: Plan, prefix: str) -> tuple[str, ...]:
         return ()
     keys = (change.key for change in plan.changes + plan.conflicts)
     return tuple(key for key in keys if not is_within(key, prefix))
-
-
-def is_within(key: str, name: str) -> bool:
-    """Whether a key has a name, or is in the folder of that name."""
-    return key == name or key.startswith(name.removesuffix("/") + "/")
 
 
 def _skipping(plan: Plan, reasons: Mapping[str, str]) -> Plan:

@@ -25,7 +25,7 @@ from kvnode.client.routes import (
     raw_value,
     require_key,
 )
-from kvnode.errors import NotNow
+from kvnode.errors import DoubtfulChange, NotNow
 
 if TYPE_CHECKING:  # slow to import
     from kvnode.client.feed import ChangeFeed
@@ -359,7 +359,13 @@ class Keys:
         return None if body.strip() == b"false" else results.parse_number(body)
 
     async def copy(
-        self, source: str, target: str, *, recurse: bool = False, overwrite: bool = False
+        self,
+        source: str,
+        target: str,
+        *,
+        recurse: bool = False,
+        overwrite: bool = False,
+        force: bool = False,
     ) -> int:
         """Atomically copy a key, or with ``recurse`` all keys with the prefix ``source``. Requires
         kvnode.
@@ -368,21 +374,34 @@ class Keys:
             The number of keys copied.
 
         Raises:
+            DoubtfulChange: A prefix seems to lack its slash, and ``force`` is False.
             BadRequest: The source does not exist, a target exists and ``overwrite`` is False, or the
                 copy exceeds the size limit. Nothing was changed.
         """
-        return await self._transfer("copy", source, target, recurse, overwrite)
+        return await self._transfer("copy", source, target, recurse, overwrite, force)
 
     async def move(
-        self, source: str, target: str, *, recurse: bool = False, overwrite: bool = False
+        self,
+        source: str,
+        target: str,
+        *,
+        recurse: bool = False,
+        overwrite: bool = False,
+        force: bool = False,
     ) -> int:
         """Atomically move a key or a prefix. It works like ``copy``, but locked keys cannot be moved."""
-        return await self._transfer("move", source, target, recurse, overwrite)
+        return await self._transfer("move", source, target, recurse, overwrite, force)
 
     async def _transfer(
-        self, verb: str, source: str, target: str, recurse: bool, overwrite: bool
+        self, verb: str, source: str, target: str, recurse: bool, overwrite: bool, force: bool
     ) -> int:
+        from kvnode.client.planning.planner import transfer_doubts
+
         await self.requester.require_kvnode("an atomic copy or move")
+        if not force and (
+            doubts := await transfer_doubts(self.requester, source, target, recurse=recurse)
+        ):
+            raise DoubtfulChange(doubts)
         query = make_query(recurse=recurse, overwrite=overwrite, **{verb: source})
         reply = await self.requester.request("PUT", kv_path(target), query, once=True)
         return number_in(reply.headers, "X-Kvnode-Count")

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from kvnode.client.applying import Applied, batch_item
-from kvnode.client.differences import Difference, Plan
+from kvnode.client.differences import ERASED, Difference, Plan
 from kvnode.client.failures import OutcomeUnknown
 from kvnode.client.network.optional_routes import read_optional
 from kvnode.client.network.requester import Requester
@@ -29,6 +29,8 @@ from kvnode.common.net.error_texts import executed_at
 from kvnode.errors import (
     BadPlan,
     BadRequest,
+    Compacted,
+    DoubtfulChange,
     KvnodeError,
     Overloaded,
     Reason,
@@ -36,6 +38,7 @@ from kvnode.errors import (
     ValueTooLarge,
 )
 
+HIDDEN_FROM_PLAN: Final = "it was hidden from the token that made the plan"
 _ATTEMPTS: Final = 10
 """How often a write is tried while harmless changes, such as new locks, keep overtaking it."""
 
@@ -78,8 +81,7 @@ async def save_plan(requester: Requester, plan: Plan, path: str | os.PathLike[st
     if basis is None:
         raise BadPlan("only a result of plan() can be saved")
     cluster, keys_max, bytes_max = await _read_target(requester, basis.prefix)
-    index = (await read_log_page(requester, basis.prefix, limit=0)).get("Index", 0)
-    saved = SavedPlan.of(plan, basis, cluster, index)
+    saved = SavedPlan.of(plan, basis, cluster)
     size = len(_request_body(saved, plan, {pair.key: pair for pair in basis.equal}, []))
     for amount, limit, unit in (
         (len(saved.changes), keys_max, "changes"),
@@ -103,8 +105,9 @@ class SavedPlanWriter:
     was read. The server evaluates that condition in the same log entry, so no change can come in between.
     """
 
-    def __init__(self, requester: Requester, saved: SavedPlan) -> None:
+    def __init__(self, requester: Requester, saved: SavedPlan, *, force: bool) -> None:
         self._requester = requester
+        self._force = force
         self._saved = saved
         self._present: dict[str, KVPair] = {}
         self._unreadable: list[str] = []
@@ -127,39 +130,53 @@ class SavedPlanWriter:
         if absent and not await sees_all(self._requester, saved.prefix):
             for key in absent:  # a list omits a hidden key, but reading it is denied
                 await read_key(self._requester, key)
-        stale = sorted([*stale, *await self._deleted_additions()])
+        deleted, unknown = await self._deleted_additions()
+        stale = sorted([*stale, *deleted])
         in_place = [key for key in stale if saved.is_in_place(key, present.get(key))]
         is_applied = bool(in_place) and len(in_place) == len(saved.changes)
         if stale and not is_applied:
             raise StalePlan(stale, in_place)
+        if unknown and not self._force:
+            doubt = (
+                f"the history no longer shows whether {min(unknown)} was added and deleted since the "
+                "plan, as by an undo; plan again"
+            )
+            raise DoubtfulChange([doubt])
         changes = [
             Difference(key, present.get(key), change.new_pair(key))
             for key, change in sorted(saved.changes.items())
             if not is_applied
         ]
         unchanged = len(saved.equal) + len(in_place)
-        return Plan(
-            changes=tuple(changes), skipped=saved.skipped, gaps=saved.gaps, unchanged=unchanged
-        )
+        skipped = {**saved.skipped, **dict.fromkeys(saved.hidden_keys(present), HIDDEN_FROM_PLAN)}
+        return Plan(changes=tuple(changes), skipped=skipped, gaps=saved.gaps, unchanged=unchanged)
 
-    async def _deleted_additions(self) -> set[str]:
-        """Return the keys to add that have existed since the plan, as far as the history shows.
+    async def _deleted_additions(self) -> tuple[set[str], set[str]]:
+        """Return the keys to add that have existed since the plan, and those for which that is unknown.
 
         Their indexes cannot show that, so a repeated job would overwrite an undo of this very plan.
         """
-        saved, found = self._saved, set[str]()
+        saved, deleted, unknown = self._saved, set[str](), set[str]()
         added = {key for key, change in saved.changes.items() if not change.modify_index}
         added -= self._present.keys()
-        if not (added and saved.index):
-            return found
-        with suppress(BadRequest):  # the history may be disabled or trimmed
-            log = await read_log(self._requester, saved.prefix, saved.index, math.inf)
-            for write in log.writes:
-                if write.deleted and _may_include(write, added):
-                    past = await read_past(self._requester, saved.prefix, write.index - 1)
-                    found |= added & {pair.key for pair in past.pairs.values()}
-                    added -= found
-        return found
+        page = await read_log_page(self._requester, saved.prefix, limit=0) if added else {}
+        if not (saved.index and page and all(page["Undoable"].values())):
+            return deleted, unknown  # without a history, nothing is undone
+        log = await read_log(self._requester, saved.prefix, saved.index, math.inf)
+        indexes = [w.index - 1 for w in log.writes if w.deleted and _may_include(w, added)]
+        # Only a gap after the plan's index and over an added key counts, and the state then shows those.
+        for index in indexes if log.is_complete else [*indexes, saved.index]:
+            try:
+                past = await read_past(self._requester, saved.prefix, index)
+            except Compacted:
+                return deleted, added
+            for key in added:
+                reason = past.unknown_reason(name := key[len(saved.prefix) :])
+                if name in past.pairs or reason == ERASED:
+                    deleted.add(key)
+                elif reason:
+                    unknown.add(key)
+        return deleted, unknown
 
     def stale_keys(self) -> list[str]:
         """Return the keys that differed from the plan's result when it was last found in place."""
@@ -213,12 +230,12 @@ def _request_body(
         "Checks": {key: pair.modify_index for key, pair in checked.items()},
     }
     if saved.prune:
-        others = {key for key in present if not saved.is_out_of_scope(key)} | saved.skipped.keys()
-        folders = [name.removesuffix("/") + "/" for name in saved.excluded]
+        prefixes = (*saved.exclusions.whole_prefixes(), *saved.gaps, *unreadable)
+        others = {key for key in present if not key.startswith(prefixes)} | saved.skipped.keys()
         body["NoOtherKeys"] = {
             "Prefix": saved.prefix,
             "ExceptKeys": [*(others - checked.keys() - saved.changes.keys()), *saved.excluded],
-            "ExceptPrefixes": [*folders, *saved.gaps, *unreadable],
+            "ExceptPrefixes": prefixes,
         }
     return json.dumps(body, separators=(",", ":")).encode()
 

@@ -63,47 +63,48 @@ class Undo:
         """Plan the changes that give a prefix the keys of a source, which may be from another cluster.
 
         ``prune`` also deletes the keys that the source is known not to have. ``exclude`` has keys and folders
-        to leave alone, by their relative names or their full names in the source or the target.
+        to leave alone: relative names, full names in the source or the target, or patterns such as ``*.key``.
         """
-        from kvnode.client.differences import plan_import
-        from kvnode.client.planning.sources import read_present
+        from kvnode.client.planning.planner import plan_import
 
         excluded = [exclude] if isinstance(exclude, str) else exclude
-        present = await read_present(self.requester, prefix)
-        return plan_import(present, source, prune=prune, exclude=excluded)
+        return await plan_import(self.requester, source, prefix, prune=prune, exclude=excluded)
 
-    async def save_plan(self, plan: Plan, path: str | PathLike[str]) -> str:
+    async def save_plan(self, plan: Plan, path: str | PathLike[str], *, force: bool = False) -> str:
         """Save a result of ``plan`` in a file that only its owner can read. Return its ID. Requires kvnode.
 
         Raises:
+            DoubtfulChange: The plan has ``doubts``, and ``force`` is False.
             BadPlan: The plan is too large to be atomic, or sets a TTL.
             ValueTooLarge: It would exceed a quota.
         """
         from kvnode.client.promoting import save_plan
 
+        if not force:
+            plan.check()
         return (await save_plan(self.requester, plan, path)).id
 
-    async def apply_saved(self, path: str | PathLike[str]) -> Applied:
+    async def apply_saved(self, path: str | PathLike[str], *, force: bool = False) -> Applied:
         """Apply a file from ``save_plan`` or ``kvnode kv import --out`` atomically. Requires kvnode.
 
         If all changes are already in place, nothing is written, so repeat the call after a timeout.
 
         Raises:
             StalePlan: The target has changed since the plan.
+            DoubtfulChange: The history cannot show that it has not, and ``force`` is False.
             BadPlan: The file was edited or truncated, or is for another cluster.
         """
         from kvnode.client.planning.saved import SavedPlan
         from kvnode.client.promoting import SavedPlanWriter
 
-        return await SavedPlanWriter(self.requester, SavedPlan.read(path)).run()
+        return await SavedPlanWriter(self.requester, SavedPlan.read(path), force=force).run()
 
     async def plan_roll_back(
         self, prefix: str, as_of: Moment, *, exclude: Iterable[str] = ()
     ) -> Plan:
         """Plan the changes that make a prefix what it was at an index or a time. Requires kvnode.
 
-        ``exclude`` has the full names of keys and folders to leave alone. ``apply`` does not check the
-        plan's ``neighbors``, ``split_moves`` and ``expired``, so check them first.
+        ``exclude`` has keys and folders to leave alone, as for ``plan``.
 
         Raises:
             Compacted: The history does not reach back that far.
@@ -111,15 +112,14 @@ class Undo:
         from kvnode.client.planning.reverting import RevertPlanner
 
         excluded = [exclude] if isinstance(exclude, str) else list(exclude)
-        return await RevertPlanner(self.requester, prefix, excluded).plan_roll_back(as_of)
+        return await RevertPlanner(self.requester, prefix).plan_roll_back(as_of, excluded)
 
     async def plan_undo(
         self, writes: int | range | Iterable[int | range], prefix: str = ""
     ) -> Plan:
         """Plan the changes that revert writes, given by their indexes, and keep later ones. Requires kvnode.
 
-        A key that another write has changed since is a conflict. Keys outside ``prefix`` are ignored,
-        so check the plan's ``split_moves`` before you apply it.
+        A key that another write has changed since is a conflict. Keys outside ``prefix`` are ignored.
 
         Raises:
             Compacted: The history does not have one of the writes.
@@ -130,7 +130,12 @@ class Undo:
         return await planner.plan_undo([writes] if isinstance(writes, int | range) else writes)
 
     async def apply(
-        self, plan: Plan, *, on_conflict: OnConflict = "fail", progress: Progress | None = None
+        self,
+        plan: Plan,
+        *,
+        on_conflict: OnConflict = "fail",
+        progress: Progress | None = None,
+        force: bool = False,
     ) -> Applied:
         """Apply a plan with compare-and-set, and return the effect. Locks and held keys are skipped.
 
@@ -145,10 +150,12 @@ class Undo:
                 made: ``fail``, ``skip`` or ``overwrite``. The latter keys are never deleted.
             progress: If the plan takes several writes, this is called before the first and after each,
                 with the effect so far and the number of keys that are left.
+            force: Apply the plan despite its ``doubts``.
 
         Raises:
+            DoubtfulChange: The plan has ``doubts``. Nothing was written.
             Conflict: Keys have changed. Nothing was written, except what ``progress`` has reported.
         """
         from kvnode.client.applying import PlanWriter
 
-        return await PlanWriter(self.requester, plan, on_conflict, progress).run()
+        return await PlanWriter(self.requester, plan, on_conflict, progress, force=force).run()

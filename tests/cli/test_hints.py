@@ -21,15 +21,18 @@ def keys(run: Run) -> list[str]:
     [
         ("mv --recurse web site --force", "also selects web-prod/; write web/"),
         ("mv --recurse web site --dry-run", "also selects web-prod/"),
-        ("cp --recurse web site", "also selects web-prod/"),
+        ("cp --recurse web site --force", "also selects web-prod/"),
         ("delete --recurse web --force", "also selects web-prod/"),
         ("delete --recurse api --force", "also selects api-prod/"),
         ("delete --recurse db --dry-run", "also selects db2"),
         ("txn --force", "also selects web-prod/"),
         ("rollback --recurse api {before}", "also selects api-prod/a"),
-        ("import --prefix shop/config price=1", "as in shop/configprice; write shop/config/"),
-        ("cp --recurse web/ site", "as in siteNAME; write site/"),
-        ("mv web/a web/old/", "the key web/old/ itself; write web/old/a "),
+        (
+            "import --prefix shop/config price=1 --dry-run",
+            "as in shop/configprice; write shop/config/",
+        ),
+        ("cp --recurse web/ site --force", "as in siteNAME; write site/"),
+        ("mv web/a web/old/ --force", "the key web/old/ itself; write web/old/a "),
         ("cp db2 old/ --dry-run", "write old/db2 "),
         ("mv web/a web/old/a", ""),
         ("mv --recurse web/ site/", ""),
@@ -153,14 +156,20 @@ def test_pruning_import_of_an_export_names_the_right_command(
     assert keys(run) == ["shop/a"]
 
 
+def test_export_is_not_imported_under_its_own_prefix(run: Run, export: Path) -> None:
+    done = run("kv", "import", "--prefix", "shop/", str(export))
+    assert (done.exit_code, "to keep their names, run: " in done.stderr) == (1, True)
+    assert keys(run) == ["shop/a", "shop/b"]
+
+
 @pytest.mark.parametrize(
     ("line", "result", "warns"),
     [
-        ("--prefix shop/ --prune --force {}", "shop/shop/a", False),
-        ("--prefix shop/ --prune --force --from @{}", "shop/shop/a", False),
+        ("--prefix shop/ --prune --force {}", "shop/shop/a", True),
+        ("--prefix shop/ --prune --force --from @{}", "shop/shop/a", True),
         ("--prefix shop/ --prune shop/a=1", "shop/shop/a", False),
         ("--prefix copy/ --prune {}", "copy/shop/a shop/a shop/b", False),
-        ("--prefix shop/ {}", "shop/a shop/b shop/shop/a", True),
+        ("--prefix shop/ --force {}", "shop/a shop/b shop/shop/a", False),
         ("{}", "shop/a shop/b", False),
     ],
 )
@@ -178,12 +187,12 @@ def test_other_imports_are_not_stopped(
         ("delete --recurse web --dry-run", "hints"),
         ("mv --recurse web site --force", "hints undo"),
         ("cp --recurse web/ site/", "undo"),
-        ("import --prefix web a=1 b=1", "hints undo"),
+        ("import --prefix web --exclude x --force a=1 b=1", "hints undo"),
         ("import --prefix web/ --prune c=1", "undo"),
         ("undo {index}", "undo"),
         ("rollback --recurse web/ {before}", "hints undo"),
         ("rollback web/a {before}", "hints"),
-        ("mv web/a old/", "hints"),
+        ("mv web/a old/ --force", "hints"),
         ("put a 1", ""),
     ],
 )

@@ -13,7 +13,15 @@ from yarl import URL
 from kvnode.client import Applied, KvnodeClient, Source, SyncKvnodeClient, compare
 from kvnode.client.differences import LOCK_FLAGS, SEMAPHORE_FLAGS
 from kvnode.client.routes import Reply
-from kvnode.errors import BadRequest, Compacted, Conflict, PeerUnreachable, Timeout, ValueTooLarge
+from kvnode.errors import (
+    BadRequest,
+    Compacted,
+    Conflict,
+    DoubtfulChange,
+    PeerUnreachable,
+    Timeout,
+    ValueTooLarge,
+)
 from kvnode.server.core.store.commands.kv import KvSet
 from tests.support.replicas import ObservedReplica
 from tests.support.server import HttpNode
@@ -158,7 +166,7 @@ async def test_purged_value_is_neither_restored_nor_a_reason_to_delete(kv: Kvnod
     plans = (kv.plan_undo(await last_write(kv)), kv.plan_roll_back("a/", index))
     await kv.purge_history("a/secret")
     for planning in plans:
-        applied = await kv.apply(await planning)
+        applied = await kv.apply(await planning, force=True)
         assert applied.skipped == {"a/secret": "its value was purged or has expired"}
         assert await state(kv) == {"a/b": (b"1", 0, ""), "a/secret": (b"rotated", 0, "")}
 
@@ -190,7 +198,10 @@ async def test_range_below_the_window_names_what_the_history_lacks(small: Any) -
     replica.apply(*[KvSet(b"shop/busy", b"%d" % number) for number in range(1, 150)])
     await until(lambda: replica.store.meta.history_base > first + 30)
     assert not (await kv.log(since=first)).is_complete
-    applied = await kv.apply(await kv.plan_undo(range(first, first + 20), "shop/"))
+    plan = await kv.plan_undo(range(first, first + 20), "shop/")
+    with pytest.raises(DoubtfulChange, match="shop/busy: the history lacks its value"):
+        await kv.apply(plan)
+    applied = await kv.apply(plan, force=True)
     assert (applied.changed, list(applied.skipped)) == (1, ["shop/busy"])
     assert (await kv.get("shop/quiet")).value == b"good"
     with pytest.raises(Compacted, match="lacks that write"):

@@ -20,7 +20,7 @@ from kvnode.cli.streams import is_outcome_unknown, one_line
 from kvnode.client import Applied, KvnodeClient, Revision
 from kvnode.client.planning.saved import SavedPlan
 from kvnode.client.promoting import SavedPlanWriter, check_quotas
-from kvnode.errors import KvnodeError, StalePlan
+from kvnode.errors import DoubtfulChange, KvnodeError, StalePlan
 
 STALE: Final = 4
 """The exit code if the target has changed since the plan."""
@@ -33,6 +33,10 @@ def apply(
     file: Annotated[str, typer.Argument(help="A plan from kvnode kv import --out.")],
     dry_run: DryRun = False,
     show_values: ShowValues = False,
+    force: Annotated[
+        bool,
+        typer.Option("--force", help="Go on even if the history since the plan is incomplete."),
+    ] = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Apply a saved plan in one atomic write, and print the command that undoes it.
@@ -51,18 +55,22 @@ def apply(
         fail(reason(error), code=2)
     try:
         if dry_run:
-            plan = cluster.call(lambda kv: SavedPlanWriter(kv.requester, saved).check())
+            plan = cluster.call(
+                lambda kv: SavedPlanWriter(kv.requester, saved, force=force).check()
+            )
             cluster.call(lambda kv: check_quotas(kv.requester, plan, saved.prefix))
             print_saved(saved, plan, output, values=show_values)
         else:
-            _write(cluster, saved, output)
+            _write(cluster, saved, output, force=force)
     except StalePlan as error:
         _report_stale(cluster, saved, error, output)
+    except DoubtfulChange as error:
+        fail(f"{error}, or pass --force", code=STALE)
 
 
-def _write(cluster: ClusterAccess, saved: SavedPlan, output: Output) -> None:
+def _write(cluster: ClusterAccess, saved: SavedPlan, output: Output, *, force: bool) -> None:
     async def write(kv: KvnodeClient) -> tuple[Applied, list[str]]:
-        writer = SavedPlanWriter(kv.requester, saved)
+        writer = SavedPlanWriter(kv.requester, saved, force=force)
         return await writer.run(), writer.stale_keys()
 
     try:

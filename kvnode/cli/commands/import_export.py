@@ -3,7 +3,7 @@
 import os
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Annotated, Any
 
 import typer
@@ -16,27 +16,19 @@ from kvnode.cli.formatting import counted_keys
 from kvnode.cli.hints import collecting_hints, hint, warn
 from kvnode.cli.inputs import path
 from kvnode.cli.keys.bulk import read_all, read_as_of, write_all
-from kvnode.cli.keys.effects import (
-    DryRun,
-    ShowValues,
-    new_pair,
-    plan_of,
-    require_dry_run,
-    with_effect,
-)
+from kvnode.cli.keys.effects import DryRun, ShowValues, require_dry_run, with_effect
 from kvnode.cli.keys.file_items import read_inputs
-from kvnode.cli.keys.missing_slash import warn_of_joined_names
 from kvnode.cli.keys.moments import call_on_history, moment_option
-from kvnode.cli.keys.old_items import check_old_items
 from kvnode.cli.keys.plans import (
+    HIDDEN_KEYS_STAY,
     Choice,
     apply_plan,
+    check_plan,
     exit_if_incomplete,
     omissions,
     print_dry_run,
     print_omissions,
     print_saved,
-    require_force,
     undo_of_applied,
 )
 from kvnode.cli.keys.sources import (
@@ -62,7 +54,7 @@ from kvnode.cli.progress import progress
 from kvnode.cli.watching.prefixes import narrow_to_folder, relative_items, resolve_prefix
 from kvnode.client import Applied, KvnodeClient, KVPair, Plan, Source
 from kvnode.client.client import Consistency
-from kvnode.client.planning.sources import read_present, sees_all
+from kvnode.client.planning.planner import plan_overwrite
 from kvnode.client.promoting import check_quotas, save_plan
 from kvnode.client.routes import kv_path
 from kvnode.common.formats import FileFormat, Item, write
@@ -77,6 +69,13 @@ from kvnode.errors import BadRequest, RemoteProtocolError
 Prune = Annotated[
     bool,
     typer.Option("--prune", help="Delete the keys under the prefix that are not in the input."),
+]
+Force = Annotated[
+    bool,
+    typer.Option(
+        "--force",
+        help="Go on despite doubts, such as old items of a list, or a change too large to undo.",
+    ),
 ]
 
 
@@ -274,7 +273,7 @@ def import_(
         typer.Option(
             "--exclude",
             metavar="NAME",
-            help="Subfolder or key to neither write nor delete, such as db/host. Repeatable.",
+            help="Subfolder, key or pattern to leave alone, such as db/host or '*.key'. Repeatable.",
         ),
     ] = None,
     whole_store: Annotated[
@@ -291,13 +290,7 @@ def import_(
             "TTL, omit the keys as if they had expired, or make them permanent.",
         ),
     ] = TtlKeys.keep,
-    force: Annotated[
-        bool,
-        typer.Option(
-            "--force",
-            help="Go on even if --prune deletes keys that an export names, or old items of a list remain.",
-        ),
-    ] = False,
+    force: Force = False,
     identity: IdentityOption = None,
     *,
     other: OtherCredentials,
@@ -323,6 +316,16 @@ def import_(
         fail("--out needs a file name, such as app.plan", code=2)
     out = out or ""
     require_dry_run(dry_run=dry_run or bool(out), show_values=show_values)
+    job = Import(
+        cluster,
+        output,
+        prune=prune,
+        exclude=exclude or (),
+        force=force,
+        dry_run=dry_run,
+        values=show_values,
+        out=out,
+    )
     if source:
         if data or form or document or variables or ini_dialect:
             fail("--from cannot be combined with DATA or with options for file formats", code=2)
@@ -334,21 +337,16 @@ def import_(
         origin = location.origin if has_full_names(keys) and not location.prefix else ""
         if whole_store:
             keys = _whole_store(keys)
-        keys = replace(keys, prefix=location.prefix)  # --exclude may use the names in the source
+        # --exclude may use the names in the source.
+        keys = replace(keys, prefix=location.prefix, lists=None)
         if prune and not whole_store:
             _check_pruning(list(keys.pairs), prefix, origin)
-        plan = _plan(cluster, keys, prefix, prune=prune, exclude=exclude or ())
+        plan = job.plan(keys, prefix)
         _check_names(key for key, _, new in plan.changes if new)
         _check_sizes(cluster, {key: len(new.value) for key, _, new in plan.changes if new})
         _check_ttls(cluster, plan, is_saved=bool(out))
-        if prune:
-            _warn_of_hidden_keys(cluster, prefix)
-        if origin and not force:
-            _check_export(origin, keys.pairs.keys(), prefix, plan, dry_run=dry_run and not out)
-        if dry_run or out:
-            _preview(cluster, plan, prefix, output, values=show_values, out=out)
-        else:
-            exit_if_incomplete(_apply(cluster, plan, prefix, output))
+        if applied := job.run(_with_export_doubt(plan, origin, keys.pairs.keys(), prefix)):
+            exit_if_incomplete(applied)
         return
     if whole_store or ttl_keys is not TtlKeys.keep:
         fail("--all and --ttl-keys require --from", code=2)
@@ -361,22 +359,9 @@ def import_(
         combined = combine([items for _, items in inputs])
     except ValueError as error:
         fail(f"the files cannot be combined: {error}", code=2)
-    if not (prune or force):
-        lists = list_keys([items for _, items in inputs])
-        check_old_items(cluster, prefix, lists, {item.key for item in combined})
     exports = [given for given, items in inputs if isinstance(items, Export)]
-    store(
-        cluster,
-        combined,
-        prefix,
-        output,
-        dry_run=dry_run,
-        prune=prune,
-        values=show_values,
-        out=out,
-        exclude=exclude or (),
-        origin=_as_origin(exports[0]) if exports and not force else "",
-    )
+    lists = list_keys([items for _, items in inputs])
+    job.store(combined, prefix, lists=lists, origin=_as_origin(exports[0]) if exports else "")
 
 
 def _whole_store(source: Source) -> Source:
@@ -394,86 +379,84 @@ def _as_origin(given: str) -> str:
     return "@FILE" if given.lstrip()[:1] in ("[", "{") else "@" + given.removeprefix("@")
 
 
-def store(
-    cluster: ClusterAccess,
-    items: Sequence[Item],
-    prefix: str,
-    output: Output,
-    *,
-    dry_run: bool,
-    prune: bool,
-    values: bool = False,
-    out: str = "",
-    exclude: Sequence[str] = (),
-    origin: str = "",
-) -> None:
-    """Write items under a prefix, or print the changes of a dry run, and save them in the file ``out``.
+@dataclass(frozen=True, slots=True)
+class Import:
+    """The options of an import, and its steps."""
 
-    If the items are from an export, ``origin`` names it for ``_check_export``.
-    """
-    names = [item.key for item in items]
-    if prune:
-        _check_pruning(names, prefix, origin)
-    _check_names(prefix + name for name in names)
-    _check_sizes(cluster, {prefix + item.key: len(item.value) for item in items})
-    warn_of_joined_names(prefix, names)
-    if prune or out or exclude:
-        # Without a prefix, the keys' own folder saves reading the whole store.
-        folder = "" if prefix or exclude else common_folder(names)
-        keys, target = file_source(items, folder), prefix + folder
-        plan = _plan(cluster, keys, target, prune=prune, exclude=exclude)
-        if prune:
-            _warn_of_hidden_keys(cluster, prefix)
-        if origin:
-            _check_export(origin, set(names), prefix, plan, dry_run=dry_run and not out)
-        if dry_run or out:
-            _preview(cluster, plan, target, output, values=values, out=out)
-        else:
-            _apply(cluster, plan, target, output)
-        return
-    if origin:
-        _check_export(origin, set(names), prefix, Plan(), dry_run=dry_run)
-    items = [Item(prefix + key, value, flags) for key, value, flags in items]
-    if dry_run:
-        below = _common_prefix([item.key for item in items])
-        present = cluster.call(lambda kv: read_present(kv.requester, below))
-        before = {pair.key: pair for pair in present.pairs.values()}
-        # Every key is written, which also removes its TTL.
-        after = {item.key: new_pair(*item) for item in items}
-        _preview(cluster, plan_of(before, after), below, output, values=values)
-    else:
+    cluster: ClusterAccess
+    output: Output
+    prune: bool = False
+    exclude: Sequence[str] = ()
+    force: bool = False
+    dry_run: bool = False
+    values: bool = False
+    out: str = ""
+
+    def store(
+        self, items: Sequence[Item], prefix: str, *, lists: Set[str] = frozenset(), origin: str = ""
+    ) -> None:
+        """Import items, whose ``lists`` are given, under a prefix. ``origin`` names an export."""
+        cluster, names = self.cluster, [item.key for item in items]
+        if self.prune:
+            _check_pruning(names, prefix, origin)
+        _check_names(prefix + name for name in names)
+        _check_sizes(cluster, {prefix + item.key: len(item.value) for item in items})
+        if self.prune or self.out or self.exclude:
+            # Without a prefix, the keys' own folder saves reading the whole store.
+            folder = "" if prefix or self.exclude else common_folder(names)
+            lists = {f"{name}/".removeprefix(folder)[:-1] for name in lists}
+            keys = replace(file_source(items, folder), lists=lists, has_ttls=not origin)
+            self.run(
+                _with_export_doubt(self.plan(keys, prefix + folder), origin, set(names), prefix)
+            )
+            return
+        if self.dry_run or not self.force:
+            keys = replace(Source.of(items), lists=lists)
+            plan = cluster.call(
+                lambda kv: plan_overwrite(kv.requester, keys, prefix, is_shown=self.dry_run)
+            )
+            plan = _with_export_doubt(plan, origin, set(names), prefix)
+            if self.dry_run:
+                self.run(plan)
+                return
+            check_plan(plan, force=False, dry_run=False)
+        items = [Item(prefix + key, value, flags) for key, value, flags in items]
         effect, indexes = cluster.call(lambda kv: write_all(kv, items))
         done = with_effect(f"imported {len(items)} keys", effect)
         undo = undo_of(indexes, common_folder(item.key for item in items))
-        finish(output, done, written=len(items), undo=undo)
+        finish(self.output, done, written=len(items), undo=undo)
 
+    def plan(self, keys: Source, prefix: str) -> Plan:
+        """Plan the changes that give a prefix the keys of a source."""
+        with progress("comparing"):
+            return self.cluster.call(
+                lambda kv: kv.plan(keys, prefix, prune=self.prune, exclude=self.exclude)
+            )
 
-def _preview(
-    cluster: ClusterAccess, plan: Plan, prefix: str, output: Output, *, values: bool, out: str = ""
-) -> None:
-    """Print a plan, and save it if ``out`` names a file. Exit with 2 if it would exceed a quota."""
-    if not cluster.call(lambda kv: check_quotas(kv.requester, plan, prefix)):
-        warn("a quota was not checked, because the token cannot read all keys that count toward it")
-    if not out:
-        print_dry_run(plan, output, values=values)
-        return
-    try:
-        saved = cluster.call(lambda kv: save_plan(kv.requester, plan, path(out)))
-    except OSError as error:
-        fail(f"cannot write {out}: {error.strerror}", code=2)
-    hint(f"to apply: {command_line('kv apply', out)}")
-    print_saved(saved, plan, output, values=values)
+    def run(self, plan: Plan) -> Applied | None:
+        """Check a plan. Then apply it and return the effect, or else print or save it."""
+        check_plan(plan, force=self.force, dry_run=self.dry_run and not self.out)
+        if self.prune and plan.basis and plan.basis.is_filtered and not self.out:
+            print_message(HIDDEN_KEYS_STAY)
+        if not (self.dry_run or self.out):
+            return _apply(self.cluster, plan, plan.prefix, self.output)
+        if not self.cluster.call(lambda kv: check_quotas(kv.requester, plan, plan.prefix)):
+            warn(
+                "a quota was not checked, because the token cannot read all keys that count toward it"
+            )
+        if self.out:
+            self._save(plan)
+        else:
+            print_dry_run(plan, self.output, values=self.values)
+        return None
 
-
-def _plan(
-    cluster: ClusterAccess, keys: Source, prefix: str, *, prune: bool, exclude: Sequence[str]
-) -> Plan:
-    """Plan an import, and warn of exclusions that have no effect."""
-    with progress("comparing"):
-        plan = cluster.call(lambda kv: kv.plan(keys, prefix, prune=prune, exclude=exclude))
-    for name in plan.basis.unmatched if plan.basis else ():
-        warn(f"--exclude {name} matches no key")
-    return plan
+    def _save(self, plan: Plan) -> None:
+        try:
+            saved = self.cluster.call(lambda kv: save_plan(kv.requester, plan, path(self.out)))
+        except OSError as error:
+            fail(f"cannot write {self.out}: {error.strerror}", code=2)
+        hint(f"to apply: {command_line('kv apply', self.out)}")
+        print_saved(saved, plan, self.output, values=self.values)
 
 
 def _check_pruning(names: Sequence[str], prefix: str, origin: str) -> None:
@@ -484,11 +467,6 @@ def _check_pruning(names: Sequence[str], prefix: str, origin: str) -> None:
         if origin and names and not prefix:
             problem += "; " + _advice_on_pruning(origin, common_folder(names) or "FOLDER/")
         fail(problem, code=2)
-
-
-def _warn_of_hidden_keys(cluster: ClusterAccess, prefix: str) -> None:
-    if not cluster.call(lambda kv: sees_all(kv.requester, prefix)):
-        print_message("ACLs may hide keys from the token, and --prune does not delete those")
 
 
 def _check_ttls(cluster: ClusterAccess, plan: Plan, *, is_saved: bool) -> None:
@@ -537,20 +515,20 @@ def _check_sizes(cluster: ClusterAccess, sizes: Mapping[str, int]) -> None:
             )
 
 
-def _check_export(origin: str, names: Set[str], prefix: str, plan: Plan, *, dry_run: bool) -> None:
-    """Warn if an export's keys have the prefix already, and exit with 1 if the plan would delete them."""
-    if lost := [key for key, _, new in plan.changes if new is None and key in names]:
-        problem = (
-            f"the keys of an export have their prefix already, so this would write {prefix}{lost[0]} "
-            f"and delete {lost[0]}; {_advice_on_pruning(origin, prefix)}"
+def _with_export_doubt(plan: Plan, origin: str, names: Set[str], prefix: str) -> Plan:
+    """Add a doubt if the keys are from the export ``origin``, and have the prefix already."""
+    lost = [key for key, _, new in plan.changes if new is None and key in names]
+    if origin and lost:
+        effect = (
+            f"write {prefix}{lost[0]} and delete {lost[0]}; {_advice_on_pruning(origin, prefix)}"
         )
-        require_force([problem], dry_run=dry_run)
-    elif prefix and names and all(name.startswith(prefix) for name in names):
+    elif origin and prefix and names and all(name.startswith(prefix) for name in names):
         command = command_line("kv import", "--from", f"{origin}#{prefix}")
-        warn(
-            f"the keys of an export have their prefix already, so this writes {prefix}{min(names)}; "
-            f"to keep their names, run: {command}"
-        )
+        effect = f"write {prefix}{min(names)}; to keep their names, run: {command}"
+    else:
+        return plan
+    doubt = f"the keys of an export have their prefix already, so this would {effect}"
+    return replace(plan, hazards=(*plan.hazards, doubt))
 
 
 def _advice_on_pruning(origin: str, folder: str) -> str:
@@ -575,8 +553,3 @@ def _apply(cluster: ClusterAccess, plan: Plan, prefix: str, output: Output) -> A
         undo=undo_of_applied(cluster, applied, prefix),
     )
     return applied
-
-
-def _common_prefix(keys: Sequence[str]) -> str:
-    """Return the common prefix of the keys, without trailing dots, which a URL path cannot end in."""
-    return os.path.commonprefix(list(keys)).rstrip(".")  # noqa: RUF071  # keys are not paths

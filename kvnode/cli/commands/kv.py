@@ -22,8 +22,8 @@ from kvnode.cli.inputs import argument_bytes
 from kvnode.cli.keys.copying import Transfer
 from kvnode.cli.keys.deletion import confirm_deletion, preview_deletion, undo_warning
 from kvnode.cli.keys.effects import DryRun, ShowValues, require_dry_run
-from kvnode.cli.keys.missing_slash import warn_of_joined_names
 from kvnode.cli.keys.moments import call_on_history, moment_option
+from kvnode.cli.keys.plans import require_force
 from kvnode.cli.keys.tree import draw
 from kvnode.cli.neighbors import Force, check_neighbors
 from kvnode.cli.output import (
@@ -321,6 +321,7 @@ def copy(
     overwrite: Overwrite = False,
     dry_run: DryRun = False,
     show_values: ShowValues = False,
+    force: Force = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Atomically copy a key, or all keys with a prefix.
@@ -328,7 +329,7 @@ def copy(
     Examples: kvnode kv cp app/db app/db.bak · kvnode kv cp --recurse live/ staging/
     """
     transfer = Transfer("copy", source, target, recurse, overwrite)
-    _transfer(cluster, transfer, output, dry_run=dry_run, show_values=show_values)
+    _transfer(cluster, transfer, output, force=force, dry_run=dry_run, show_values=show_values)
 
 
 @app.command("mv")
@@ -348,7 +349,7 @@ def move(
     Examples: kvnode kv mv app/db app/database · kvnode kv mv --recurse live/ old/
     """
     transfer = Transfer("move", source, target, recurse, overwrite)
-    _transfer(cluster, transfer, output, stops=not force, dry_run=dry_run, show_values=show_values)
+    _transfer(cluster, transfer, output, force=force, dry_run=dry_run, show_values=show_values)
 
 
 def _transfer(
@@ -358,13 +359,10 @@ def _transfer(
     *,
     dry_run: bool,
     show_values: bool,
-    stops: bool = False,
+    force: bool,
 ) -> None:
     require_dry_run(dry_run=dry_run, show_values=show_values)
-    if transfer.recurse:
-        check_neighbors(cluster, transfer.source, stops=stops, dry_run=dry_run)
-        if transfer.source.endswith("/"):
-            warn_of_joined_names(transfer.target, ["NAME"])
+    require_force(cluster.call(transfer.doubts), dry_run=dry_run, force=force)
     cluster.call(lambda kv: transfer.run(kv, output, dry_run=dry_run, show_values=show_values))
 
 

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli.commands.import_export import Prune, store
+from kvnode.cli.commands.import_export import Force, Import, Prune
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.inputs import path, reason
 from kvnode.cli.keys.effects import DryRun, ShowValues
@@ -36,13 +36,14 @@ def sync(
     dry_run: DryRun = False,
     show_values: ShowValues = False,
     prune: Prune = False,
+    force: Force = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Mirror the keys under a prefix into a directory: app/db/host becomes DIR/db/host.
 
     All files are updated atomically, as in a ConfigMap volume. The directory is left unchanged while
-    the cluster is unreachable, or if a key is not a valid file name. --dry-run, --prune and --output
-    apply only to --push.
+    the cluster is unreachable, or if a key is not a valid file name. --dry-run, --force, --prune and
+    --output apply only to --push.
 
     Examples: kvnode sync app/ /etc/app ·
     kvnode sync --once app/ /etc/app ·
@@ -54,19 +55,11 @@ def sync(
         folder = path(source)
         if not is_directory(folder):
             fail(f"{source} is not a directory", code=2)
-        items = folder_items(folder)
-        store(
-            cluster,
-            items,
-            _as_prefix(target),
-            output,
-            dry_run=dry_run,
-            prune=prune,
-            values=show_values,
-        )
+        job = Import(cluster, output, prune=prune, force=force, dry_run=dry_run, values=show_values)
+        job.store(folder_items(folder), _as_prefix(target))
         return
-    if dry_run or prune or show_values:
-        fail("--dry-run and --prune require --push", code=2)
+    if dry_run or prune or force or show_values:
+        fail("--dry-run, --force and --prune require --push", code=2)
     folder = path(target)
     if exists(folder) and not is_directory(folder):
         fail(f"{target} is not a directory", code=2)

@@ -2,9 +2,7 @@
 
 import re
 import shlex
-from contextlib import suppress
 from datetime import datetime
-from functools import partial
 from typing import Annotated, Any
 
 import typer
@@ -20,7 +18,7 @@ from kvnode.cli.keys.moments import (
     describe_index,
     moment,
 )
-from kvnode.cli.keys.plans import Choice, ChoiceOption, check_scope, print_changes, restore
+from kvnode.cli.keys.plans import Choice, ChoiceOption, check_plan, print_changes, restore
 from kvnode.cli.keys.undo_hint import common_folder, undo_command
 from kvnode.cli.output import (
     Output,
@@ -30,7 +28,7 @@ from kvnode.cli.output import (
 )
 from kvnode.cli.streams import is_interactive
 from kvnode.client import Difference, KvnodeClient, KVPair, Plan
-from kvnode.client.differences import is_same, is_within, lock_reason
+from kvnode.client.differences import is_same, lock_reason
 from kvnode.client.planning.sources import HIDDEN, sees_all
 from kvnode.errors import BadRequest
 
@@ -39,7 +37,7 @@ Force = Annotated[
     bool,
     typer.Option(
         "--force",
-        help="Go on even if this loses a moved key, or if app selects app-prod/ besides app/.",
+        help="Go on despite doubts, such as an erased value, half a move, or app selecting app-prod/.",
     ),
 ]
 SkipExpired = Annotated[
@@ -66,8 +64,9 @@ def undo(
     """Revert writes, and keep later ones. Values, flags and TTLs are restored by a new write.
 
     A range includes the writes of all clients, so limit it with a prefix. If a key was changed again,
-    the command writes nothing and exits with 1, unless you pass --on-conflict. Locks, keys that a session
-    holds and purged values are skipped and named, and the exit code is then 3. Up to 5,000 keys are
+    the command writes nothing and exits with 1, unless you pass --on-conflict. Locks and keys that a session
+    holds are skipped and named, and the exit code is then 3. So are erased values, but replacing or deleting
+    other keys then requires --force. Up to 5,000 keys are
     written atomically. Above that, run an interrupted command again to resume it.
 
     Examples: kvnode kv undo 4711 · kvnode kv undo --dry-run 4711..4720 shop/ ·
@@ -82,8 +81,7 @@ def undo(
             f"nothing to undo: the history shows no {keys}{where} as changed at {writes}; see kvnode kv log"
         )
     plan = _with_choices(plan, on_conflict, skip_expired=skip_expired)
-    if not force:
-        check_scope(plan, prefix, dry_run=dry_run)
+    check_plan(plan, force=force, dry_run=dry_run)
     if plan.incomplete_prefixes.get(prefix) == HIDDEN:
         _suggest_prefix(cluster, plan, writes, prefix)
     restore(cluster, plan, prefix, on_conflict, output, dry_run=dry_run)
@@ -127,7 +125,7 @@ def rollback(
         typer.Option(
             "--exclude",
             metavar="NAME",
-            help="Subfolder or key to leave alone, such as shop/jobs/ or jobs/. Repeatable.",
+            help="Subfolder, key or pattern to leave alone, such as jobs/ or '*.lock'. Repeatable.",
         ),
     ] = None,
     skip_expired: SkipExpired = False,
@@ -147,16 +145,12 @@ def rollback(
     kvnode kv rollback --recurse --exclude jobs/ shop/ '2026-03-09 14:30'
     """
     if recurse:
-        excluded = [
-            full for name in exclude or () for full in _excluded_names(cluster, key, name, when)
-        ]
         plan = call_on_history(
-            cluster, key, lambda kv: kv.plan_roll_back(key, when, exclude=excluded)
+            cluster, key, lambda kv: kv.plan_roll_back(key, when, exclude=exclude or ())
         )
         plan = _with_choices(plan, on_conflict, skip_expired=skip_expired)
         _print_time_of(cluster, when, key)
-        if not force:
-            check_scope(plan, key, dry_run=dry_run)
+        check_plan(plan, force=force, dry_run=dry_run)
         _confirm_if_emptied(cluster, plan, key, may_ask=not (yes or dry_run))
         restore(cluster, plan, key, on_conflict, output, dry_run=dry_run)
         return
@@ -199,30 +193,6 @@ def rollback(
 def _print_time_of(cluster: ClusterAccess, when: int | datetime, prefix: str) -> None:
     if isinstance(when, int):
         hint(cluster.call(lambda kv: describe_index(kv, when, prefix)))
-
-
-def _excluded_names(
-    cluster: ClusterAccess, prefix: str, name: str, when: int | datetime
-) -> list[str]:
-    """Return the full names for ``--exclude``. Warn if they select nothing, because it may be a typo.
-
-    Under the prefix ``app``, ``approvals/`` can be a subfolder or a neighbor, so both are left alone.
-    """
-    names = [name] if name.startswith(prefix) else []
-    if prefix and not is_within(name, prefix):
-        names.append(f"{prefix.removesuffix('/')}/{name.lstrip('/')}")
-    if not any(cluster.call(partial(_is_in_use, name=each, since=when)) for each in names):
-        warn(f"--exclude {' or '.join(names)} matches no key")
-    return names
-
-
-async def _is_in_use(kv: KvnodeClient, name: str, since: int | datetime) -> bool:
-    """Whether a key or a folder exists, or has changed."""
-    folder = name.removesuffix("/") + "/"
-    with suppress(BadRequest):
-        if await kv.count(folder) or (await kv.history(name, limit=1)).revisions:
-            return True
-    return await _has_changed(kv, folder, since)
 
 
 def _confirm_if_emptied(cluster: ClusterAccess, plan: Plan, prefix: str, *, may_ask: bool) -> None:

@@ -127,7 +127,7 @@ def _export(line: Line) -> int:
 
 
 def _import(line: Line) -> int:
-    from kvnode.cli.commands.import_export import store
+    from kvnode.cli.commands.import_export import Import
     from kvnode.cli.keys.file_items import read_inputs
     from kvnode.cli.output import Output
     from kvnode.common.formats.options import ReadOptions
@@ -138,7 +138,7 @@ def _import(line: Line) -> int:
     prefix += "/" if prefix else ""
     [items] = read_inputs([line.argument(0) or "-"], None, ReadOptions(environment=os.environ))
     last_values = list({item.key: item for item in items}.values())
-    store(Api(line).cluster, last_values, prefix, Output.text, dry_run=False, prune=False)
+    Import(Api(line).cluster, Output.text, force=True).store(last_values, prefix)
     return print_lines(f"Imported: {prefix}{item.key}" for item in items)
 
 

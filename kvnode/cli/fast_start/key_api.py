@@ -24,8 +24,6 @@ Query = Mapping[str, str | int | None]
 
 PLAIN_KEY: Final = re.compile(r"(?:(?!\.{1,2}(?:/|$))[A-Za-z0-9_.~-]+(?:/|$))+")
 """Keys that need no escaping in a URL path."""
-_NEIGHBORS_MAX: Final = 1000
-"""The number of keys and folders that ``neighbor`` examines."""
 
 
 class KeyApi:
@@ -119,11 +117,11 @@ class KeyApi:
         """List the names that a prefix selects, and return a message if it seems to lack its slash."""
         if prefix[-1:] in ("", "/"):
             return ""
-        from kvnode.cli.keys.missing_slash import describe_neighbor
+        from kvnode.client.planning.prefixes import NEIGHBORS_MAX, describe_neighbor
 
         # A token may be allowed to write keys but not to list them. The write reports any other problem.
         with suppress(BadRequest, ValueError, TypeError):
-            listed = self.items(prefix, {"keys": True, "separator": "/", "limit": _NEIGHBORS_MAX})
+            listed = self.items(prefix, {"keys": True, "separator": "/", "limit": NEIGHBORS_MAX})
             return describe_neighbor(prefix, [str(name) for name in json.loads(listed)])
         return ""
 

@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import Final, Literal, NamedTuple
 
 from kvnode.cli.formatting import counted_keys
-from kvnode.cli.hints import hint, warn
+from kvnode.cli.hints import hint
 from kvnode.cli.keys.effects import (
     effect_of,
     new_pair,
@@ -20,6 +20,7 @@ from kvnode.cli.lock_holders import with_holders
 from kvnode.cli.output import Output, finish, print_message
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.origin import number_in
+from kvnode.client.planning.planner import transfer_doubts
 from kvnode.client.routes import kv_path, make_query
 from kvnode.errors import BadRequest, KvnodeError, Reason
 
@@ -59,13 +60,9 @@ class Transfer(NamedTuple):
                     f"pass --recurse {shlex.join([source, target])}"
                 )
 
-    def _warn_of_folder_target(self) -> None:
-        name = self.source.rpartition("/")[2]
-        if name and self.target.endswith("/") and not self.recurse:
-            warn(
-                f"the target is the key {self.target} itself; "
-                f"write {shlex.quote(self.target + name)} for a key in that folder"
-            )
+    async def doubts(self, kv: KvnodeClient) -> list[str]:
+        """Return the reasons why the transfer is probably a mistake."""
+        return await transfer_doubts(kv.requester, self.source, self.target, recurse=self.recurse)
 
     async def _apply(self, kv: KvnodeClient, output: Output) -> None:
         """Write the keys, and report the effect."""
@@ -79,7 +76,6 @@ class Transfer(NamedTuple):
                 raise
             message = await with_holders(kv, str(error), [self.source], recurse=self.recurse)
             raise BadRequest(message) from error
-        self._warn_of_folder_target()
         count = number_in(reply.headers, "X-Kvnode-Count")
         scope = self.target if self.verb == "copy" else common_folder([self.source, self.target])
         logged = await effect_of(kv, reply, scope) if self.overwrite or count > 1 else None
@@ -110,7 +106,6 @@ class Transfer(NamedTuple):
         existing = min(copies.keys() & targets.keys() - removed.keys(), default=None)
         if existing and not self.overwrite:
             raise BadRequest(f"this would fail: the key {existing} exists; --overwrite replaces it")
-        self._warn_of_folder_target()
         print_dry_run(plan_of(sources | targets, removed | copies), output, values=show_values)
         if len(copies) > COPY_KEYS_DEFAULT:
             print_message(

@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
 
 from kvnode.cli.formatting import counted_keys
 from kvnode.cli.hints import (
@@ -14,6 +13,7 @@ from kvnode.cli.keys.effects import index_of, plan_of
 from kvnode.cli.keys.plans import print_changes
 from kvnode.cli.output import Output, ask, emit_json, emit_lines, fail, print_message
 from kvnode.client import KvnodeClient
+from kvnode.client.planning.planner import HISTORY_BYTES_PER_KEY
 from kvnode.client.planning.sources import read_log_page
 from kvnode.client.results import parse_boolean, parse_object, parse_results
 from kvnode.client.routes import kv_path, make_query
@@ -27,9 +27,6 @@ from kvnode.errors import (
     Reason,
     TransactionFailed,
 )
-
-_HISTORY_BYTES_PER_KEY: Final = 90
-"""What the history counts for a key besides its value and, twice, its name."""
 
 
 def _needs_transaction(key: str) -> bool:
@@ -136,7 +133,7 @@ async def undo_warning(kv: KvnodeClient, prefix: str, count: int | None) -> str:
 async def _exceeds_history(kv: KvnodeClient, prefix: str, bytes_max: int) -> bool:
     reply = await kv.request("GET", kv_path(prefix, "/usage/keys/"), params={"limit": 1})
     usage = parse_object(reply.body)
-    size: int = usage["Bytes"] + _HISTORY_BYTES_PER_KEY * usage["Keys"]
+    size: int = usage["Bytes"] + HISTORY_BYTES_PER_KEY * usage["Keys"]
     if size <= bytes_max < size + usage["Bytes"]:  # the second copy of the names decides
         size += sum(len(key.encode(errors="replace")) for key in await kv.keys(prefix))
     return size > bytes_max

@@ -1,7 +1,6 @@
 """Prints the differences between two sources, and applies them with reports of progress and effect."""
 
 import re
-import shlex
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from enum import StrEnum
@@ -14,18 +13,19 @@ from kvnode.cli.formatting import NOTHING_CHANGED, counted_keys, document
 from kvnode.cli.hints import hint, hint_fields, hint_undo, warn
 from kvnode.cli.keys.effects import undoable_writes
 from kvnode.cli.keys.line_diff import unified_lines
-from kvnode.cli.keys.missing_slash import describe_neighbor
 from kvnode.cli.keys.undo_hint import print_undo_hint, undo_command, undo_of
 from kvnode.cli.output import Output, emit_json, emit_lines, fail, print_message
 from kvnode.cli.progress import progress
 from kvnode.cli.streams import one_line
 from kvnode.client import Applied, KVPair, Plan
 from kvnode.client.differences import CHANGED_AGAIN, EXPIRED, OnConflict
+from kvnode.client.planning.prefixes import describe_neighbor
 from kvnode.client.planning.saved import SavedPlan
 from kvnode.errors import Conflict
 
 INCOMPLETE: Final = 3
 """The exit code if keys were skipped, as for a restore."""
+HIDDEN_KEYS_STAY: Final = "ACLs may hide keys from the token, and --prune does not delete those"
 _NAMES_MAX: Final = 20
 
 
@@ -126,6 +126,7 @@ def print_changes(plan: Plan, output: Output, /, *, values: bool = True, **facts
         "expired": plan.expired,
         "neighbors": plan.neighbors,
         "split_moves": plan.split_moves,
+        "doubts": plan.doubts,
     }
     result |= omissions(plan) | {name: items for name, items in hazards.items() if items}
     emit_json(result | facts | hint_fields())
@@ -151,12 +152,17 @@ def _summary(plan: Plan) -> str:
 def print_saved(saved: SavedPlan, plan: Plan, output: Output, *, values: bool) -> None:
     """Print a saved plan for its reviewer. Everything is on stdout, which a CI job posts."""
     if output is Output.json:
-        scope = {name: getattr(saved, name) for name in ("cluster", "prefix", "prune", "excluded")}
+        names = ("cluster", "prefix", "prune", "excluded", "unmatched")
+        scope = {name: getattr(saved, name) for name in names}
         print_changes(plan, output, values=values, plan=saved.id, **scope)
         return
     target = f"{saved.prefix or 'all keys'} in the cluster {saved.cluster}"
     title = f"# plan {saved.id} for {target}{', with pruning' * saved.prune}"
-    notes = [f"excluded {name}" for name in saved.excluded]
+    notes = [
+        f"excluded {name}{', which matches no key' * (name in saved.unmatched)}"
+        for name in saved.excluded
+    ]
+    notes += [HIDDEN_KEYS_STAY] * saved.is_filtered
     notes += [f"would skip {key}: {why}" for key, why in sorted(plan.skipped.items())]
     notes += [f"incomplete under {key or 'the root'}: {why}" for key, why in plan.gaps.items()]
     footer = [f"# {note}" for note in [*notes, _summary(plan)]]
@@ -206,13 +212,15 @@ class _Progress:
 
 
 def apply_plan(cluster: ClusterAccess, plan: Plan, prefix: str, choice: Choice) -> Applied:
-    """Apply a plan, or exit with 1 at a conflict. After a partial failure, report how to go on."""
+    """Apply a checked plan, or exit with 1 at a conflict. After a partial failure, report how to go on."""
     on_conflict = choice.on_conflict
     stack = ExitStack()
     report = _Progress(stack)
     try:
         with stack:
-            return cluster.call(lambda kv: kv.apply(plan, on_conflict=on_conflict, progress=report))
+            return cluster.call(
+                lambda kv: kv.apply(plan, on_conflict=on_conflict, progress=report, force=True)
+            )
     except BaseException as error:
         so_far = report.applied
         is_partial = so_far is not None and _written(so_far) > 0
@@ -243,33 +251,33 @@ def _effect(applied: Applied, verb: str) -> str:
     return "; ".join([done, *(f"{count} {name}" for count, name in counts if count)])
 
 
-def check_scope(plan: Plan, prefix: str, *, dry_run: bool) -> None:
-    """Exit with 1 if a plan reaches a neighboring prefix or loses a moved key. A dry run only warns."""
-    problems = []
-    if plan.neighbors:
-        folder = shlex.quote(prefix + "/")
-        problems.append(
-            f"the prefix {prefix} also selects {counted_keys(len(plan.neighbors))} outside {folder}, such "
-            f"as {plan.neighbors[0]}; write {folder} for only that folder"
-        )
-    elif message := describe_neighbor(prefix, [each.key for each in plan.changes + plan.conflicts]):
-        warn(message)
+def check_plan(plan: Plan, *, force: bool, dry_run: bool) -> None:
+    """Warn of a plan's harmless surprises, and pass its doubts to ``require_force``."""
+    for name in plan.basis.exclusions.unmatched if plan.basis else ():
+        warn(f"--exclude {name} matches no key")
+    require_force(list(plan.doubts), dry_run=dry_run, force=force)
+
+
+def _warn_of_scope(plan: Plan) -> None:
+    """Warn if an undo or a rollback has a partial name as its prefix, or leaves two copies of a key."""
     written = {change.key for change in plan.changes + plan.conflicts}
-    duplicated = []
-    for move in plan.moves:
-        if move.is_split(written, plan.skipped.keys()):
-            half = f"write {move.index} is a move, and this reverts only one half of it"
-            advice = f"to see all of it, run: {undo_command(str(move.index), '')} --dry-run"
-            if written.isdisjoint(move.created | move.overwritten):
-                duplicated.append(f"{half}, so its target stays too; {advice}")
-            else:
-                problems.append(f"{half}, which may leave no copy; {advice}")
+    if not plan.neighbors and (message := describe_neighbor(plan.prefix, sorted(written))):
+        warn(message)
+    split = plan.split_moves
+    duplicated = [
+        f"write {move.index} is a move, and this reverts only one half of it, so its target stays "
+        f"too; to see all of it, run: {undo_command(str(move.index), '')} --dry-run"
+        for move in plan.moves
+        if move.index in split and written.isdisjoint(move.created | move.overwritten)
+    ]
     _print_some(duplicated, "{} more moves", warn)
-    require_force(problems, dry_run=dry_run)
 
 
-def require_force(problems: list[str], *, dry_run: bool) -> None:
-    """Print the problems of a plan, if any, and exit with 1. A dry run only warns."""
+def require_force(problems: list[str], *, dry_run: bool, force: bool = False) -> None:
+    """Print the problems of a plan, if any, and exit with 1. A dry run and a forced one only warn."""
+    if force:
+        _print_some(problems, "{} more problems", warn)
+        return
     _print_some(problems, "{} more problems", hint if dry_run else print_message)
     if problems and dry_run:
         warn("applying this plan requires --force")
@@ -294,6 +302,7 @@ def restore(
     dry_run: bool,
 ) -> None:
     """Apply or print the plan of an undo or a rollback. Exit with 3 if anything was left out."""
+    _warn_of_scope(plan)
     if dry_run:
         print_changes(plan, output)
         print_omissions(plan, "would skip")

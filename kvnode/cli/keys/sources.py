@@ -167,21 +167,22 @@ def _read(
     return file_source(items, prefix)
 
 
-class _ExportSource(Source):
-    """The keys of a file in Consul's export format."""
+class _ConfigurationFile(Source):
+    """The keys of a file that is not an export."""
 
 
 def has_full_names(source: Source) -> bool:
     """Whether a source's keys are named as in a cluster, unlike those of a configuration file."""
-    return source.has_ttls or isinstance(source, _ExportSource)
+    return not isinstance(source, _ConfigurationFile)
 
 
 def file_source(items: Sequence[Item], prefix: str = "") -> Source:
     """Return the items of a file that are under a prefix."""
-    kind = _ExportSource if isinstance(items, Export) else Source
-    return kind.of(
+    is_export = isinstance(items, Export)
+    source = (Source if is_export else _ConfigurationFile).of(
         (key[len(prefix) :], value, flags) for key, value, flags in items if key.startswith(prefix)
     )
+    return replace(source, has_ttls=not is_export)
 
 
 def _is_archive(name: str) -> bool:

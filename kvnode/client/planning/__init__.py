@@ -1,5 +1,6 @@
-"""Reads the states that an undo, a rollback or an import compares.
+"""Plans imports, copies, moves, undos and rollbacks.
 
-``sources`` reads a prefix and determines whether it is complete. ``reverting`` builds the plan of an undo or
-a rollback from the log of writes.
+Each follows one sequence: read (``sources``), exclude (``exclusions``), compare (``differences``), collect
+doubts, and write (``applying``, or ``promoting`` for a ``saved`` plan). A doubt stops it before the first
+write, unless the caller insists. ``planner`` plans new states, and ``reverting`` earlier ones.
 """

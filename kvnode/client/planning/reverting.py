@@ -11,15 +11,16 @@ from kvnode.client.differences import (
     Difference,
     Move,
     Plan,
-    Source,
     compare,
     is_same,
-    is_within,
     keys_beside_folder,
+    lock_reason,
+    plan_changes,
     without_locks,
 )
 from kvnode.client.durations import Moment
 from kvnode.client.network.requester import Requester
+from kvnode.client.planning.exclusions import Exclusions
 from kvnode.client.planning.sources import (
     HIDDEN,
     RENAMED,
@@ -49,39 +50,37 @@ class _Effect(NamedTuple):
     """The operation of the last write, if it is known."""
 
 
-def _is_same_revision(one: KVPair | str | None, other: KVPair | str | None) -> bool:
-    if isinstance(one, KVPair) and isinstance(other, KVPair):
-        return one.modify_index == other.modify_index
-    return one is None and other is None
+def _is_intact(written: KVPair | str | None, later: KVPair | str | None) -> bool:
+    """Whether a key is as a write left it. Renewing its TTL, or a change that was undone, does not count."""
+    if isinstance(written, str) or isinstance(later, str):
+        return False
+    is_renewed = written and later and written.modify_index == later.modify_index
+    return bool(is_renewed) or is_same(written, later)
 
 
 class RevertPlanner:
-    """Plans the reversal of writes under a prefix, except in the ``excluded`` keys and folders."""
+    """Plans the reversal of writes under a prefix."""
 
-    def __init__(self, requester: Requester, prefix: str, excluded: Sequence[str] = ()) -> None:
+    def __init__(self, requester: Requester, prefix: str) -> None:
         self._requester = requester
         self._prefix = prefix
         self._incomplete_prefixes: dict[str, str] = {}
-        self._excluded = excluded
+        self._excluded = Exclusions(prefix, ())
         self._moves: list[Move] = []
 
-    async def plan_roll_back(self, as_of: Moment) -> Plan:
+    async def plan_roll_back(self, as_of: Moment, exclude: Iterable[str]) -> Plan:
         """Return the changes that give each key its state at an index or a time."""
         # In this order, a key that is hidden in the past is also hidden now, or cannot be deleted anymore.
         present = await read_present(self._requester, self._prefix)
         past = await read_past(self._requester, self._prefix, as_of)
-        plan = without_locks(compare(self._included(present), self._included(past)))
+        plan = plan_changes(present, past, prune=True, exclude=exclude)
+        assert plan.basis is not None, "plan_changes sets it"
+        self._excluded = plan.basis.exclusions
         if not await sees_all(self._requester, self._prefix):
             plan = replace(plan, gaps={**plan.incomplete_prefixes, self._prefix: HIDDEN})
         if plan.changes:
             await self._read_moves(await self._moves_since(as_of), plan)
         return await self._with_hazards(plan, {})
-
-    def _is_included(self, key: str) -> bool:
-        return not any(is_within(key, name) for name in self._excluded)
-
-    def _included(self, source: Source) -> Source:
-        return source.without(self._excluded, source.prefix)
 
     async def _moves_since(self, since: Moment) -> Sequence[Write]:
         """Return writes that include the later moves, as far as the log has them."""
@@ -103,7 +102,9 @@ class RevertPlanner:
                 )
 
     def _record_move(self, index: int, effects: Iterable[_Effect]) -> None:
-        moved = [each for each in effects if each.by == "move" and self._is_included(each.key)]
+        moved = [
+            each for each in effects if each.by == "move" and not self._excluded.covers(each.key)
+        ]
         if moved:
             removed = frozenset(each.key for each in moved if each.after is None)
             created = frozenset(each.key for each in moved if each.before is None)
@@ -155,7 +156,7 @@ class RevertPlanner:
         for span in _spans(writes):
             for key, effect in (await self._effects(span)).items():
                 if (earlier := effects.get(key)) is not None:
-                    is_interleaved = not _is_same_revision(earlier.after, effect.before)
+                    is_interleaved = not _is_intact(earlier.after, effect.before)
                     is_again = effect.is_changed_again or is_interleaved
                     # An interleaved write is remembered as an unknown state, which matches no later one.
                     after = "interleaved" if is_interleaved else effect.after
@@ -167,7 +168,7 @@ class RevertPlanner:
         changes, conflicts, skipped = list[Difference](), list[Difference](), {}
         for key, before, _, current, is_changed_again, _ in sorted(effects.values()):
             if isinstance(before, str):
-                skipped[key] = before
+                skipped[key] = lock_reason(Difference(key, current, None)) or before
             elif not is_same(current, before):
                 (conflicts if is_changed_again else changes).append(
                     Difference(key, current, before)
@@ -179,6 +180,7 @@ class RevertPlanner:
                 skipped=skipped,
                 gaps=self._incomplete_prefixes,
                 unchanged=len(effects) - len(changes) - len(conflicts) - len(skipped),
+                prefix=self._prefix,
             )
         )
         operations = {key: each.by for key, each in effects.items() if not each.is_changed_again}
@@ -232,7 +234,7 @@ class RevertPlanner:
         effects, unknown = {}, [(key, why, why) for key, why in found.skipped.items()]
         for key, old, new in (*found.changes, *unknown):
             current = present.pairs.get(key[len(self._prefix) :])
-            effects[key] = _Effect(key, old, new, current, not _is_same_revision(new, current))
+            effects[key] = _Effect(key, old, new, current, not _is_intact(new, current))
         return effects
 
 
@@ -250,9 +252,8 @@ def _effect(item: dict[str, Any]) -> _Effect:
             item["By"] or "",
         )
     current = item["Current"] and parse_pair(item["Current"])
-    # Renewing a TTL is not a change.
-    is_renewed = current is not None and _is_same_revision(after, current)
-    return _Effect(item["Key"], before, after, current, not is_renewed, item["By"] or "")
+    is_changed_again = not _is_intact(after, current)
+    return _Effect(item["Key"], before, after, current, is_changed_again, item["By"] or "")
 
 
 def _spans(writes: Iterable[int | range]) -> list[range]:

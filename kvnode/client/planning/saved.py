@@ -7,12 +7,14 @@ import secrets
 import tempfile
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
+from functools import cached_property
 from hashlib import sha256
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kvnode.client.differences import Basis, Difference, Plan, Source, is_within, lock_reason
+from kvnode.client.differences import Basis, Difference, Plan, Source, lock_reason
+from kvnode.client.planning.exclusions import Exclusions
 from kvnode.client.results import KVPair
 from kvnode.common.limits import INPUT_FILE, LimitError
 from kvnode.common.paths import exists, is_file
@@ -47,13 +49,13 @@ def digest_of(pair: KVPair | None) -> str:
     return sha256(f"{pair.flags} {pair.ttl} ".encode() + pair.value).hexdigest()[:32]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class SavedPlan:
     """The content of a plan's file. All keys have their full names."""
 
     cluster: str
     index: int
-    """The cluster's index when the plan was saved, or 0 if it is unknown."""
+    """An index from just before the target was read, or 0 if it is unknown."""
     prefix: str
     prune: bool
     changes: Mapping[str, SavedChange]
@@ -64,9 +66,13 @@ class SavedPlan:
     gaps: Mapping[str, str]
     salt: str
     """Random, because the ID is public and could otherwise confirm a guess at a value."""
+    unmatched: list[str] = field(default_factory=list)
+    """The names in ``excluded`` that selected no key."""
+    is_filtered: bool = False
+    """Whether the plan prunes, and ACLs may have hidden keys from it."""
 
     @classmethod
-    def of(cls, plan: Plan, basis: Basis, cluster: str, index: int) -> SavedPlan:
+    def of(cls, plan: Plan, basis: Basis, cluster: str) -> SavedPlan:
         """Convert a result of ``KvnodeClient.plan``, or raise ``BadPlan``."""
         if expiring := next((key for key, _, new in plan.changes if new and new.ttl), None):
             raise BadPlan(f"a saved plan cannot set a TTL, as for {expiring!r}; exclude such keys")
@@ -84,15 +90,17 @@ class SavedPlan:
         }
         return cls(
             cluster=cluster,
-            index=index,
+            index=basis.index,
             prefix=basis.prefix,
             prune=basis.prune,
             changes=changes,
             equal={pair.key: digest_of(pair) for pair in basis.equal},
-            excluded=list(basis.excluded),
+            excluded=list(basis.exclusions.names),
             skipped=dict(plan.skipped),
             gaps=dict(plan.gaps),
             salt=secrets.token_hex(16),
+            unmatched=list(basis.exclusions.unmatched),
+            is_filtered=basis.is_filtered and basis.prune,
         )
 
     @classmethod
@@ -102,11 +110,32 @@ class SavedPlan:
             with open(path, "rb") as file:
                 fields = json.loads(_verified_body(INPUT_FILE.read(file)))
             changes = {key: SavedChange(*each) for key, each in fields.pop("changes").items()}
-            return cls(changes=changes, **fields)
+            saved = cls(changes=changes, **fields)
+            saved._validate()
         except (BadPlan, LimitError) as error:
             raise BadPlan(f"{path}: {error}") from None
-        except ValueError, TypeError, KeyError, AttributeError:
+        except ValueError, TypeError, KeyError, AttributeError, RecursionError:
             raise BadPlan(f"{path}: the plan is malformed; plan again") from None
+        return saved
+
+    def _validate(self) -> None:
+        """Raise one of the errors that ``read`` translates unless every field has its type and range."""
+        changes = self.changes.values()
+        texts = [self.cluster, self.prefix, self.salt, *self.excluded, *self.unmatched]
+        texts += [each.digest for each in changes]
+        for mapping in (self.equal, self.skipped, self.gaps):
+            texts += mapping.values()
+        numbers = [self.index, *(n for each in changes for n in (each.modify_index, each.flags))]
+        for key, change in self.changes.items():
+            change.new_pair(key.encode().decode())
+        if not (
+            all(isinstance(text, str) for text in texts)
+            and all(type(number) is int and 0 <= number < 2**64 for number in numbers)
+            and all(isinstance(names, list) for names in (self.excluded, self.unmatched))
+            and all(isinstance(flag, bool) for flag in (self.prune, self.is_filtered))
+            and all(key.startswith(self.prefix) for key in (*self.changes, *self.equal))
+        ):
+            raise ValueError("a field has the wrong type or range")
 
     def write(self, path: str | os.PathLike[str]) -> None:
         """Atomically write a file that only its owner can read. It may replace only another plan."""
@@ -128,7 +157,15 @@ class SavedPlan:
         return sha256(self._body()).hexdigest()[:16]
 
     def _body(self) -> bytes:
-        return json.dumps(asdict(self), separators=(",", ":")).encode() + b"\n"
+        # A file of 0.10.0 lacks these fields, and must keep its ID.
+        later = ("unmatched", "is_filtered")
+        fields = {name: value for name, value in asdict(self).items() if value or name not in later}
+        return json.dumps(fields, separators=(",", ":")).encode() + b"\n"
+
+    @cached_property
+    def exclusions(self) -> Exclusions:
+        """The keys and folders that the plan leaves alone."""
+        return Exclusions(self.prefix, self.excluded, self.unmatched)
 
     def is_in_place(self, key: str, pair: KVPair | None) -> bool:
         """Whether the plan changes a key, and ``pair`` is the planned state."""
@@ -141,7 +178,7 @@ class SavedPlan:
         - A key that the plan changes must not have been written since. Comparing values is not enough,
           because a repeated job would then overwrite a revert of this very plan.
         - A key that was shown as unchanged must still have its value.
-        - Pruning promises that no other key remains, so none may have been added.
+        - Pruning promises that no other key remains, so none may have been added. See ``hidden_keys``.
 
         The last two rules ignore locks, because a new plan would skip those.
         """
@@ -155,19 +192,19 @@ class SavedPlan:
             key for key, digest in self.equal.items() if digest_of(present.get(key)) != digest
         ]
         if self.prune:
-            others += filter(self._is_unplanned, present)
+            others += set(filter(self._is_unplanned, present)).difference(self.hidden_keys(present))
         stale += [key for key in others if not lock_reason(Difference(key, present.get(key), None))]
         return sorted(stale)
 
+    def hidden_keys(self, present: Mapping[str, KVPair]) -> list[str]:
+        """Return the keys that existed when the plan was made, but that its token could not see."""
+        older = (key for key, pair in present.items() if pair.create_index <= self.index)
+        return list(filter(self._is_unplanned, older)) if self.is_filtered else []
+
     def _is_unplanned(self, key: str) -> bool:
         is_known = key in self.changes or key in self.equal or key in self.skipped
-        return not (is_known or self.is_out_of_scope(key))
-
-    def is_out_of_scope(self, key: str) -> bool:
-        """Whether a key is excluded, or the source may have had it without the plan knowing."""
-        return key.startswith(tuple(self.gaps)) or any(
-            is_within(key, name) for name in self.excluded
-        )
+        # Under a gap, the source may have had the key without the plan knowing.
+        return not (is_known or key.startswith(tuple(self.gaps)) or self.exclusions.covers(key))
 
 
 def _verified_body(content: bytes) -> bytes:
@@ -178,14 +215,15 @@ def _verified_body(content: bytes) -> bytes:
         raise BadPlan(
             "the plan's line endings were converted to CRLF; transfer it as a binary file"
         )
-    if not content.endswith(b"\n") or (header and header.end() == len(content)):
+    # A CI variable or a shell's $(…) drops the final newline.
+    body = content[header.end() :].rstrip(b"\n") + b"\n" if header else b""
+    if header and sha256(body).hexdigest() == header[1].decode():
+        return body
+    if not content.endswith(b"\n") or body == b"\n":
         raise BadPlan("the plan is truncated; copy it again")
     if header is None:
         raise BadPlan("the plan was edited, or saved by a newer version of kvnode; plan again")
-    body = content[header.end() :]
-    if sha256(body).hexdigest() != header[1].decode():
-        raise BadPlan("the plan was edited after it was saved; change its input, and plan again")
-    return body
+    raise BadPlan("the plan was edited after it was saved; change its input, and plan again")
 
 
 def _is_replaceable(path: Path) -> bool:

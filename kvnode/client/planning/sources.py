@@ -4,7 +4,7 @@ import json
 from dataclasses import replace
 from typing import Any, Final
 
-from kvnode.client.differences import Source
+from kvnode.client.differences import ERASED, TRIMMED, TRIMMED_KEYS, Source
 from kvnode.client.durations import Moment, moment_parameter
 from kvnode.client.network.optional_routes import read_optional
 from kvnode.client.network.requester import Requester
@@ -15,7 +15,6 @@ from kvnode.errors import BadRequest, Reason
 
 HIDDEN: Final = "ACLs may hide keys from the token"
 RENAMED: Final = "its name may not be valid UTF-8"
-_TRIMMED_KEYS: Final = "the history may lack deleted keys"
 _GLOBAL_MANAGEMENT: Final = "00000000-0000-0000-0000-000000000001"
 _PAST_PAGE: Final = 10_000
 _WHOLE: Final = 2**32
@@ -28,11 +27,7 @@ def parse_state(item: dict[str, Any] | None) -> KVPair | str | None:
         return None
     if "Missing" not in item:
         return RENAMED if "\ufffd" in item["Key"] else parse_pair(item)
-    return (
-        "its value was purged or has expired"
-        if item["Missing"] == "purged"
-        else "the history lacks its value"
-    )
+    return ERASED if item["Missing"] == "purged" else TRIMMED
 
 
 async def read_present(requester: Requester, prefix: str) -> Source:
@@ -73,7 +68,7 @@ async def read_past(requester: Requester, prefix: str, as_of: Moment) -> Source:
         with expecting("pairs", reply.body, is_shown=False):
             for item in json.loads(reply.items):
                 if "Prefix" in item:
-                    incomplete[item["Prefix"][len(prefix) :].partition("\ufffd")[0]] = _TRIMMED_KEYS
+                    incomplete[item["Prefix"][len(prefix) :].partition("\ufffd")[0]] = TRIMMED_KEYS
                 elif isinstance(state := parse_state(item), str):
                     missing[item["Key"][len(prefix) :]] = state
                 elif state is not None:

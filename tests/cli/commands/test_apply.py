@@ -237,7 +237,7 @@ def test_excluded_key_is_neither_copied_nor_deleted(
     assert "matches no key" not in cli(line).stderr
     assert kv.keys("prod/") == ("prod/dbx",)
     cli("kv mv staging/db/host prod/db/host")
-    assert "--exclude typo matches no key" in cli(f"{line} --exclude typo").stderr
+    assert "--exclude prod/typo matches no key" in cli(f"{line} --exclude typo").stderr
     assert kv.keys("prod/") == ("prod/db/host", "prod/dbx")
 
 

@@ -52,9 +52,9 @@ def test_documents_are_merged_and_other_inputs_combine_by_key(run, tmp_path, lat
 @pytest.mark.parametrize(
     ("later", "code"),
     [
-        ([("prod.yaml", "admins: [ops]")], 2),
-        ([("prod.yaml", "admins: []")], 2),
-        (["--dry-run", ("prod.yaml", "admins: [{name: a}, b, c]")], 2),
+        ([("prod.yaml", "admins: [ops]")], 1),
+        ([("prod.yaml", "admins: []")], 1),
+        ([("prod.yaml", "admins: [{name: a}, b, c]")], 1),
         (["--force", ("prod.yaml", "admins: [ops]")], 0),
         (["--prune", ("prod.yaml", "admins: [ops]")], 0),
         ([("prod.yaml", "admins: [a, b, c, d]\ndb: [x]\nadmin: []")], 0),
@@ -65,7 +65,7 @@ def test_list_is_not_mixed_with_the_items_of_an_earlier_import(run, tmp_path, la
     _, before = imported(run, tmp_path, BASE)
     done, after = imported(run, tmp_path, *later)
     assert done.exit_code == code, done.stderr
-    assert (after == before) == ("would remain: mix/admins/" in done.stderr) == (code == 2)
+    assert (after == before) == ("would remain: mix/admins/" in done.stderr) == (code == 1)
 
 
 def export(name, value, **scope):

@@ -76,7 +76,7 @@ def test_dry_run_predicts_the_changes_without_their_values(
     preview = run(*words, "--dry-run", stdin=script)
     *warnings, counts = preview.stderr.splitlines()
     assert (preview.stdout, counts) == (changes, f"would {summary} unchanged")
-    assert len(warnings) == ("+ b/11" in changes), "only joined names get a warning"
+    assert bool(warnings) == ("+ b/11" in changes), "only joined names get a warning"
     assert "secret" not in run(*words, "--dry-run", "-o", "json", stdin=script).stdout
     assert "secret" in run(*words, "--dry-run", "--show-values", stdin=script).stdout
     shown = run(*words, "--dry-run", "--show-values", "-o", "json", stdin=script)
@@ -84,7 +84,7 @@ def test_dry_run_predicts_the_changes_without_their_values(
     assert state() == before
     values = json.loads(shown.stdout)["values"]
     predicted = before | {key: each["new"] and each["new"]["value"] for key, each in values.items()}
-    assert run(*words, stdin=script).exit_code == 0
+    assert run(*words, *["--force"] * bool(warnings), stdin=script).exit_code == 0
     assert state() == {key: value for key, value in predicted.items() if value is not None}
 
 
@@ -167,10 +167,14 @@ def test_write_that_is_too_large_for_the_history_has_a_warning_and_no_undo(
         messages(100_000, *delete),
         messages(100_000, "txn", stdin="delete-tree a/"),
         messages(100_000, "mv", "--recurse", "a/", "b/"),
-        messages(100_000, "import", "a/1=y", "a/2=y"),
-        messages(100_000, "import", "--prefix", "a/", "--prune", "1=y"),
+        messages(100_000, "import", "--force", "a/1=y", "a/2=y"),
+        messages(100_000, "import", "--prefix", "a/", "--prune", "--force", "1=y"),
     ):
         assert (warning in output, "to undo" in output) == (True, False), output
+    messages(100_000, "import", *map("new/{}=1".format, range(400)))  # it only adds
+    for words in (["a/1=y"], ["--prefix", "a/", "--prune", "3=y"]):
+        stopped = CliRunner().invoke(app, ["kv", "import", *words], env=env)
+        assert (stopped.exit_code, f"cannot be undone: {limits}" in stopped.stderr) == (1, True)
     result = json.loads(messages(100_000, *delete, "-o", "json"))
     assert (result["hints"], "undo" in result) == ([f"warning: {warning}"], False)
 

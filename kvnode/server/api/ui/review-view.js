@@ -126,7 +126,7 @@ function drawChoices({ steps, plan, choices, acceptsSplitMove }) {
   $("review-expired").hidden = !expired;
   $("review-expired-text").textContent = `Revive ${counted(expired, "key")} whose TTL expired`;
   element("review-revive", HTMLInputElement).checked = choices.revivesExpired;
-  $("review-split").hidden = !plan.splitsMove;
+  $("review-split").hidden = !(plan.splitsMove || plan.isPartial);
   element("review-accept-split", HTMLInputElement).checked = acceptsSplitMove;
 }
 

@@ -52,7 +52,8 @@ export class Review {
 
   get needsChoice() {
     const hasOpenConflict = this.plan.conflicts.length > 0 && !this.choices.onConflict;
-    return hasOpenConflict || (this.plan.splitsMove && !this.acceptsSplitMove);
+    const hasDoubt = this.plan.splitsMove || this.plan.isPartial;
+    return hasOpenConflict || (hasDoubt && !this.acceptsSplitMove);
   }
 
   async open() {

@@ -34,6 +34,7 @@
  * @property {Step[]} conflicts The steps to which `onConflict` applies.
  * @property {Skipped[]} skipped
  * @property {boolean} splitsMove Only one half of a move is undone, which may leave neither copy.
+ * @property {boolean} isPartial Keys are replaced or deleted, although the history lacks an earlier value.
  */
 
 /** The flags with which Consul's clients mark the keys of locks and semaphores. */
@@ -86,9 +87,10 @@ export function stepOf(change) {
   const { Key: key, Old: before, New: after, Current: current = after } = change;
   const isDone = isSame(before, current) && !before?.Session && !current?.Session;
   const skip = isDone ? "" : reasonToSkip(key, before, current);
-  // Renewing a TTL keeps the index, and is not a change.
+  // Renewing a TTL keeps the index, and is not a change. Nor is a later write that was undone.
   const isRenewed = current !== null && current.ModifyIndex === after?.ModifyIndex;
-  const isConflict = !isDone && !skip && "Current" in change && !isRenewed;
+  const isIntact = !("Current" in change) || isRenewed || isSame(after, current);
+  const isConflict = !isDone && !skip && !isIntact;
   const isExpired = change.By === "expire" && !isConflict;
   return {
     key,
@@ -136,7 +138,7 @@ function isSplit(moved, skippedKeys) {
  */
 export function planUndo(steps, { onConflict, revivesExpired }) {
   /** @type {Plan} */
-  const plan = { writes: [], conflicts: [], skipped: [], splitsMove: false };
+  const plan = { writes: [], conflicts: [], skipped: [], splitsMove: false, isPartial: false };
   for (const step of steps.filter(({ isDone }) => !isDone)) {
     const { key } = step;
     if (step.skip) plan.skipped.push(step);
@@ -153,5 +155,9 @@ export function planUndo(steps, { onConflict, revivesExpired }) {
     const moved = steps.filter(({ isMoved }) => isMoved);
     plan.splitsMove = isSplit(moved, new Set(plan.skipped.map(({ key }) => key)));
   }
+  const isLost = steps.some(
+    ({ key, before, current }) => before?.Missing && !current?.Session && !belongsToLock(key, current),
+  );
+  plan.isPartial = isLost && plan.writes.some(({ current }) => current);
   return plan;
 }

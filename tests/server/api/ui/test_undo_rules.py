@@ -25,6 +25,7 @@ class Case:
     """In order: ``+key`` restores a key, and ``-key`` deletes it."""
     skipped: str = ""
     splits_move: bool = False
+    is_partial: bool = False
     scope: str = ""
     overwrites: bool = False
     revives: bool = False
@@ -39,10 +40,13 @@ CASES = {
     "already-undone": Case([*EDIT, "PUT a 1"]),
     "conflict": Case([*EDIT, "PUT a 3"], skipped="a"),
     "conflict-overwritten": Case([*EDIT, "PUT a 3"], "+a", overwrites=True),
-    "conflict-with-equal-value": Case([*EDIT, "PUT a 3", "PUT a 2"], skipped="a"),
-    "deleted-again": Case(["PUT a 1", "*DELETE a", "PUT a 2", "DELETE a"], skipped="a"),
+    "later-edit-undone": Case([*EDIT, "PUT a 3", "PUT a 2"], "+a"),
+    "deleted-again": Case(["PUT a 1", "*DELETE a", "PUT a 2", "DELETE a"], "+a"),
     "ttl-renewed": Case(["*PUT a?ttl=1h 1", "PUT a?ttl=1h 1"], "-a"),
     "purged": Case([*EDIT, "PURGE a"], skipped="a"),
+    "purged-beside-deleted": Case(
+        ["PUT a 1", "PUT b 2", "*DELETE ?recurse", "PURGE a"], "+b", skipped="a"
+    ),
     "held": Case([*EDIT, "PUT a?acquire=$SESSION 2"], skipped="a", overwrites=True),
     "held-earlier": Case(["PUT a?acquire=$SESSION 1", "*DELETE a"], skipped="a"),
     "lock": Case([f"PUT a?flags={LOCK_FLAGS}", "*DELETE a"], skipped="a"),
@@ -57,7 +61,7 @@ CASES = {
     "move-targets-only": Case(MOVE, "-new/a -new/b", scope="new/", splits_move=True),
     "move-sources-only": Case(MOVE, "+old/a +old/b", scope="old/", splits_move=True),
     "move-source-purged": Case(
-        [*MOVE, "PURGE old/a"], "+old/b -new/a -new/b", "old/a", splits_move=True
+        [*MOVE, "PURGE old/a"], "+old/b -new/a -new/b", "old/a", splits_move=True, is_partial=True
     ),
     "move-source-reused": Case(
         [*MOVE, "PUT old/a 3"], "+old/b -new/a -new/b", "old/a", splits_move=True
@@ -85,7 +89,7 @@ PLAN_IN_BROWSER = """async (prefix, index, choices) => {
   const { planUndo } = await import("./undo-plan.js");
   const plan = planUndo((await readUndo(prefix, index)).steps, choices);
   const writes = plan.writes.map(({ key, before }) => (before ? "+" : "-") + key);
-  return [writes, plan.skipped.map(({ key }) => key), plan.splitsMove];
+  return [writes, plan.skipped.map(({ key }) => key), plan.splitsMove, plan.isPartial];
 }"""
 
 
@@ -112,7 +116,8 @@ async def plan_in_python(client: KvnodeClient, prefix: str, index: int, case: Ca
         plan = plan.without_expired()
     plan = plan.resolved("overwrite" if case.overwrites else "skip")
     writes = [("+" if new else "-") + key for key, _, new in plan.in_write_order()]
-    return [writes, sorted(plan.skipped), bool(plan.split_moves)]
+    is_partial = any("only a part" in doubt for doubt in plan.doubts)
+    return [writes, sorted(plan.skipped), bool(plan.split_moves), is_partial]
 
 
 async def plan_in_browser(site: Site, prefix: str, index: int, case: Case) -> list:
@@ -137,7 +142,7 @@ async def test_web_ui_and_python_plan_the_same_undo(site: Site) -> None:
                     index = written
             writes = [f"{write[0]}{folder}/{write[1:]}" for write in case.writes.split()]
             skipped = [f"{folder}/{key}" for key in case.skipped.split()]
-            expected = [writes, skipped, case.splits_move]
+            expected = [writes, skipped, case.splits_move, case.is_partial]
             prefix = f"{folder}/{case.scope}"
             assert await plan_in_python(client, prefix, index, case) == expected, name
             assert await plan_in_browser(site, prefix, index, case) == expected, name
