@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, field, replace
 from typing import Final, Literal, NamedTuple
 
-from kvnode.client.planning.exclusions import Exclusions, is_within
+from kvnode.client.exclusions import Exclusions, is_within
 from kvnode.client.results import KVPair
 from kvnode.client.routes import raw_value
 from kvnode.errors import BadRequest, Conflict, DoubtfulChange

@@ -19,8 +19,8 @@ from kvnode.client.differences import (
     without_locks,
 )
 from kvnode.client.durations import Moment
+from kvnode.client.exclusions import Exclusions
 from kvnode.client.network.requester import Requester
-from kvnode.client.planning.exclusions import Exclusions
 from kvnode.client.planning.sources import (
     HIDDEN,
     RENAMED,

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from kvnode.client.differences import Basis, Difference, Plan, Source, lock_reason
-from kvnode.client.planning.exclusions import Exclusions
+from kvnode.client.exclusions import Exclusions
 from kvnode.client.results import KVPair
 from kvnode.common.limits import INPUT_FILE, LimitError
 from kvnode.common.paths import exists, is_file
