@@ -8,7 +8,8 @@ A purge follows moves in both directions, through any number of them:
 Other keys that used the same name, and later values under the new name, keep their history. The history does
 not record the source of a copy, so copies are found by their value. They are reported and never erased,
 because an unrelated key can have the same value. That is likely for a short value such as ``true``, so it
-counts only where a move or a copy can explain it.
+counts only where a move or a copy can explain it. A value that contains an erased one is reported too
+(``contained_values``).
 
 The node that receives the request makes the plan, so these rules can change without a feature level.
 """
@@ -19,6 +20,7 @@ from typing import Final, NamedTuple
 
 from kvnode.common.scheduling.steps import Steps
 from kvnode.server.core.store.commands.purge import PurgeHistory
+from kvnode.server.core.store.contained_values import ContainedValues
 from kvnode.server.core.store.encoding.records import (
     KV,
     Cause,
@@ -43,7 +45,7 @@ class PurgePlan(NamedTuple):
     moved: list[ChangeId]
     """The changes of other keys whose values are erased too, in order."""
     current: set[bytes]
-    """The readable keys whose current value is one of the erased ones."""
+    """The readable keys whose current value is or contains one of the erased ones."""
     earlier: set[bytes]
     """The readable keys whose history keeps an erased value."""
     is_hidden: bool
@@ -70,9 +72,11 @@ def plan_purge(
     erased: set[bytes] = set()
     moves: dict[int, dict[bytes, bool]] = {}
     copies: set[bytes] = set()
+    contained = ContainedValues()
     for index, key, revision in stored_changes(past):
         if purge.selects(key):
             erased.add(_fingerprint(key, revision.record))
+            contained.add(value_in(key, revision.record))
         if revision.cause == Cause.MOVE:
             moves.setdefault(index, {})[key] = bool(revision.record)
         elif revision.cause == Cause.COPY:
@@ -92,6 +96,11 @@ def plan_purge(
                 moved.add((index, key))
         yield
     erased.discard(b"")
+    if trail.values:
+        for index, key, revision in stored_changes(past):
+            if (index, key) in trail.values and may_read(key):
+                contained.add(value_in(key, revision.record))
+            yield
     plan = PurgePlan(sorted(moved), set(), set(), is_hidden)
     related = {key for _, key in trail.values}
     is_copy = any(purge.selects(key) or key in related for key in copies)
@@ -107,15 +116,21 @@ def plan_purge(
         is_explained = is_copy or purge.selects(key) or key in related or key in copies
         return is_explained or len(fingerprint) > _SHORT_BYTES_MAX
 
+    def check(key: bytes, record: bytes, found: set[bytes]) -> Steps[None]:
+        if has_erased_value(key, record) or (
+            contained.may_be_in(record)
+            and may_read(key)
+            and (yield from contained.are_in(value_in(key, record)))
+        ):
+            found.add(key)
+
     if erased:
         for index, key, revision in stored_changes(past):
-            stays = not purge.selects(key) and (index, key) not in moved
-            if stays and has_erased_value(key, revision.record):
-                plan.earlier.add(key)
+            if not purge.selects(key) and (index, key) not in moved:
+                yield from check(key, revision.record, plan.earlier)
             yield
         for raw, record in scan_in_chunks(past.engine.scan, *key_range(KV, b"")):
-            if has_erased_value(raw[1:], record):
-                plan.current.add(raw[1:])
+            yield from check(raw[1:], record, plan.current)
             yield
     return plan
 

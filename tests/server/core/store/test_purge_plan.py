@@ -145,3 +145,37 @@ def test_plan_does_not_confirm_a_guess_of_a_hidden_value(leader):
     assert purge(leader, b"guess", hidden=b"hidden") == PurgePlan([], set(), set(), False)
     run(leader, "-hidden hidden=former hidden=q hidden>a a=y guess=former")
     assert purge(leader, b"a", hidden=b"hidden") == PurgePlan([], set(), set(), True)
+
+
+@pytest.mark.parametrize("others", [0, 40])
+@pytest.mark.parametrize(
+    ("erased", "value", "is_named"),
+    [
+        (b"hunter2", b"pg://app:hunter2@db", True),
+        (b"hunter2\n", b"x" * 2045 + b"hunter2", True),
+        (b"p@ss/w0rd", b"pg://app:p%40ss%2Fw0rd@db", True),
+        (b'pass"word', b'{"pw": "pass\\"word"}', True),
+        (b"493817", b"pin=493817", True),
+        (b"493817", b"14938170", False),
+        (b"hunter-1-secret", b"hunter-2-secret", False),
+        (b"true", b'{"debug": true}', False),
+        (b"false\n", b"debug: false\n", False),
+        (b"localhost", b"http://localhost/", False),
+    ],
+)
+def test_values_that_contain_an_erased_one_are_named(
+    leader: Leader, others: int, erased: bytes, value: bytes, is_named: bool
+) -> None:
+    for old in (erased, *[b"%02d-other" % number for number in range(others)], b"rotated"):
+        leader.write(KvSet(b"pw", old))
+    for key in (b"now", b"then", b"hidden"):
+        leader.write(KvSet(key, value))
+    run(leader, "then=clean")
+    plan = purge(leader, b"pw", hidden=b"hidden")
+    assert (plan.current, plan.earlier) == (({b"now"}, {b"then"}) if is_named else (set(), set()))
+
+
+def test_value_that_was_erased_under_a_former_name_is_found_inside_others(leader: Leader) -> None:
+    run(leader, "old=hunter2 url=pg://hunter2@db old=second old>pw")
+    assert b"url" not in purge(leader, b"pw", hidden=b"old").current
+    assert b"url" in purge(leader, b"pw").current

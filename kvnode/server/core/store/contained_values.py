@@ -1,0 +1,70 @@
+"""Finds erased values inside other values, such as a password in a URL. It holds hashes, not the values."""
+
+import json
+from hashlib import blake2b
+from typing import Final
+from urllib.parse import quote_from_bytes
+
+from kvnode.common.scheduling.steps import Steps
+
+_HEAD_BYTES: Final = 6
+"""Shorter values, such as ``true`` or a port, occur everywhere."""
+_COMMON: Final = frozenset(
+    b"enable enabled disable disabled default warning production staging development "
+    b"localhost 127.0.0.1 0.0.0.0".split()
+)
+_ENCODED_BYTES_MAX: Final = 1024
+_FEW_HEADS: Final = 32
+"""Up to this many, searching for each head is faster than looking up each position of a value."""
+_STEP_BYTES: Final = 2048
+
+
+class ContainedValues:
+    """A set of values to search for, indexed by their first bytes."""
+
+    def __init__(self) -> None:
+        self._lengths: dict[bytes, set[int]] = {}
+        self._tails: set[tuple[int, bytes]] = set()
+        self._digests: set[bytes] = set()
+
+    def add(self, value: bytes) -> None:
+        """Add a value, also as a URL or JSON would escape it, unless it is too common to be a secret."""
+        value = value.strip()
+        if len(value) < _HEAD_BYTES or value.lower() in _COMMON:
+            return
+        forms = {value}
+        if len(value) <= _ENCODED_BYTES_MAX:
+            in_json = json.dumps(value.decode(errors="replace"))[1:-1]
+            forms |= {quote_from_bytes(value, safe="").encode(), in_json.encode()}
+        for form in forms:
+            self._lengths.setdefault(form[:_HEAD_BYTES], set()).add(len(form))
+            self._tails.add((len(form), form[-_HEAD_BYTES:]))
+            self._digests.add(_digest(form))
+
+    def may_be_in(self, record: bytes) -> bool:
+        """Whether ``are_in`` can be true for a part of a record. This is fast."""
+        return len(self._lengths) > _FEW_HEADS or any(map(record.__contains__, self._lengths))
+
+    def are_in(self, text: bytes) -> Steps[bool]:
+        """Whether a text contains one of the values. Part of a longer number does not count."""
+        lengths = self._lengths
+        for start in range(0, len(text), _STEP_BYTES):
+            positions = range(start, min(start + _STEP_BYTES, len(text)))
+            for at in [at for at in positions if text[at : at + _HEAD_BYTES] in lengths]:
+                for length in lengths[text[at : at + _HEAD_BYTES]]:
+                    if self._is_at(text, at, at + length):
+                        return True
+                    yield
+            yield
+        return False
+
+    def _is_at(self, text: bytes, start: int, end: int) -> bool:
+        if (end - start, text[end - _HEAD_BYTES : end]) not in self._tails:
+            return False
+        found = text[start:end]
+        is_continued = text[start - 1 : start].isdigit() or text[end : end + 1].isdigit()
+        return not (is_continued and found.isdigit()) and _digest(found) in self._digests
+
+
+def _digest(value: bytes) -> bytes:
+    return blake2b(value, digest_size=16).digest()
