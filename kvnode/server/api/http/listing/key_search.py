@@ -4,6 +4,8 @@ Costs are in the unit of ``limits.MATCH_COST``, and assume RE2's worst case. One
 each have a limit, so a page can end before it has a match.
 """
 
+import re
+from collections.abc import Generator
 from contextlib import closing
 from typing import Any, Final, NamedTuple
 
@@ -11,9 +13,12 @@ from kvnode.common.gocompat.regexp import LinePattern
 from kvnode.common.scheduling.steps import Steps
 from kvnode.server.api.http.listing.json_stream import ARRAY, Body
 from kvnode.server.api.http.messages import dump_json
+from kvnode.server.core.acl.filtered_store import unaudited_authorizer, unfiltered
+from kvnode.server.core.acl.rules import Access
 from kvnode.server.core.store.cache.read_cache import DataVersion
 from kvnode.server.core.store.encoding.records import KV, KVPair, decode_key, key_range
 from kvnode.server.core.store.readable import ReadableStore
+from kvnode.server.core.store.stored_changes import stored_changes
 from kvnode.server.core.store.view import View
 
 STEP_COST: Final = 1_000_000
@@ -28,10 +33,15 @@ _WINDOW_BYTES_MIN: Final = 1024
 """With the largest pattern, a step over this many bytes costs about ``limits.MATCH_COST``."""
 _EXCERPT_BYTES: Final = 120
 """The length at which a match, and the text on each side of it, is truncated."""
+HISTORY_CURSOR: Final = re.compile(rb"([0-9]{1,19})-(.*)", re.DOTALL)
+"""The index and the key of the last change of a page."""
+
+_Candidates = Generator[tuple[bytes, KVPair] | None]
+"""Each pair to search with its cursor, or None for a row that is skipped."""
 
 
 class SearchQuery(NamedTuple):
-    """A query for one page of matches, in the order of their keys."""
+    """A query for one page of matches, in the order of their keys, or of their changes in the history."""
 
     prefix: bytes
     pattern: LinePattern
@@ -39,6 +49,7 @@ class SearchQuery(NamedTuple):
     in_values: bool
     after: bytes | None
     limit: int
+    in_history: bool = False
 
     def data_version(self, store: ReadableStore) -> DataVersion:
         """Return the version of the whole store."""
@@ -50,26 +61,43 @@ class SearchQuery(NamedTuple):
         body.stride = 1
         return body, self._steps(view, body)
 
-    def _steps(self, view: View, body: Body) -> Steps[int]:
+    def _current(self, view: View) -> _Candidates:
         start, stop = key_range(KV, self.prefix)
         if self.after is not None:
             start = max(start, KV + self.after + b"\0")
-        if start >= stop:
-            return view.meta.kv_index
+        if start < stop:
+            with closing(view.scan(start, stop)) as rows:
+                yield from ((raw[1:], decode_key(raw, record)) for raw, record in rows)
+
+    def _earlier(self, view: View) -> _Candidates:
+        """Hidden changes never end a page, because the cursor would reveal their keys."""
+        after, rules = HISTORY_CURSOR.match(self.after or b""), unaudited_authorizer(view)
+        start = (int(after[1]), after[2] + b"\0") if after else (0, b"")
+        for index, key, revision in stored_changes(unfiltered(view).past(), start):
+            is_wanted = revision.record and not revision.is_purged and key.startswith(self.prefix)
+            if is_wanted and (rules is None or rules.allows("key", Access.READ, key)):
+                yield b"%d-%b" % (index, key), decode_key(KV + key, revision.record)
+            else:
+                yield None
+
+    def _steps(self, view: View, body: Body) -> Steps[int]:
         last, left, cost = None, self.limit, 0
-        with closing(view.scan(start, stop)) as rows:
-            for raw, record in rows:
+        with closing(self._earlier(view) if self.in_history else self._current(view)) as candidates:
+            for candidate in candidates:
+                if candidate is None:
+                    yield
+                    continue
                 if not left or cost >= PAGE_COST:
                     body.next_after = last
                     break
-                pair, search = decode_key(raw, record), _KeySearch(self.pattern)
+                (cursor, pair), search = candidate, _KeySearch(self.pattern)
                 if item := (yield from self._item(pair, search)):
                     if not body.fits(item):
                         body.next_after = last
                         break
                     body.add(item)
                     left -= 1
-                last, cost = pair.key, cost + search.cost + _ROW_COST + len(record)
+                last, cost = cursor, cost + search.cost + _ROW_COST + len(pair.value)
                 yield
         return view.meta.kv_index
 

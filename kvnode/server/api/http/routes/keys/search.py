@@ -1,4 +1,7 @@
-"""``GET /search/<prefix>``: the keys whose names or values match a regular expression."""
+"""``GET /search/<prefix>``: the keys whose names or values match a regular expression.
+
+``GET /history/<prefix>`` searches their earlier values. As a parameter, an older server would ignore it.
+"""
 
 from functools import partial
 from typing import Final
@@ -7,7 +10,7 @@ from kvnode.common.gocompat.regexp import line_pattern
 from kvnode.common.net.api_error import ApiError
 from kvnode.server.api.http import errors
 from kvnode.server.api.http.context import HttpSettings
-from kvnode.server.api.http.listing.key_search import SearchQuery
+from kvnode.server.api.http.listing.key_search import HISTORY_CURSOR, SearchQuery
 from kvnode.server.api.http.operations import Listing, Read, Request
 from kvnode.server.api.http.parameters import (
     BOOLEAN,
@@ -47,13 +50,21 @@ _AFTER: Final = Parameter("after", "To get the next page, pass the value of X-Kv
 
 
 def routes(settings: HttpSettings) -> tuple[Route, ...]:
-    """Return the search route."""
+    """Return the search routes."""
     parameters = (_PATTERN, _IGNORE_CASE, _ONLY, _LIMIT, _AFTER, CONSISTENT, STALE, MAX_STALE, DC)
-    route = data_route("GET", "/search/", partial(_search, settings), parameters)
-    return (route._replace(group=Group.KEYS, consul_path="/v1/kv/"),)
+    route = partial(data_route, group=Group.KEYS, consul_path="/v1/kv/")
+    return (
+        route("GET", "/search/", partial(_search, settings), parameters),
+        route("GET", "/history/", partial(_search_history, settings), parameters),
+    )
 
 
-def _search(settings: HttpSettings, request: Request) -> Read:
+def _search_history(settings: HttpSettings, request: Request) -> Read:
+    """Search the names and earlier values of the keys under a prefix."""
+    return _search(settings, request, in_history=True)
+
+
+def _search(settings: HttpSettings, request: Request, *, in_history: bool = False) -> Read:
     """Search the names and values of the keys under a prefix."""
     prefix, options = request.rest, request.options.validated()
     if len(prefix) > settings.key_bytes_max:
@@ -64,6 +75,8 @@ def _search(settings: HttpSettings, request: Request) -> Read:
     if only not in (None, "names", "values"):
         raise ApiError(400, "only must be names or values")
     limit, after = _LIMIT.parse(options) or _LIMIT_DEFAULT, kv_parameters.parse_cursor(options)
+    if in_history and after is not None and not HISTORY_CURSOR.match(after):
+        raise ApiError(400, "Invalid after: pass the unchanged value of X-Kvnode-Next-After")
 
     def read(store: ReadableStore, *_: object) -> Listing:
         require_permissions(store, [Permission("key", Access.LIST, prefix)])
@@ -73,7 +86,9 @@ def _search(settings: HttpSettings, request: Request) -> Read:
             pattern = line_pattern(source, ignore_case=_IGNORE_CASE.is_on(options))
         except ValueError as error:
             raise ApiError(400, f"invalid pattern: {error}") from error
-        query = SearchQuery(prefix, pattern, only != "values", only != "names", after, limit)
+        query = SearchQuery(
+            prefix, pattern, only != "values", only != "names", after, limit, in_history
+        )
         return Listing(query, kv_parameters.json_page)
 
     return Read(options, read, v1=False)
