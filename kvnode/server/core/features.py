@@ -105,3 +105,5 @@ class Feature(Enum):
     """The configuration of an auth method may have the empty fields of other types."""
     PROTECTIONS = 9
     """The store records how the cluster protects its data."""
+    SENSITIVE_MARKS = 9
+    """Keys and folders can be marked as sensitive, and copies inherit the marks."""

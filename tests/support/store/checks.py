@@ -65,6 +65,7 @@ from kvnode.server.core.store.encoding.records import (
     RETAINED,
     RETENTION,
     REVISIONS,
+    SENSITIVE,
     SERVICES,
     SESSION_ID_CHARACTERS,
     SESSIONS,
@@ -228,7 +229,7 @@ class _Audit:
         elif table == RESTORE:
             self._restore[raw] = record
         # ACL rows are opaque, ``check`` counts quotas, and limits refer to no other row.
-        elif table not in (ACL, QUOTAS, CLIENT_LIMITS, ADMIN_LOG):
+        elif table not in (ACL, QUOTAS, CLIENT_LIMITS, SENSITIVE, ADMIN_LOG):
             index, ordered = decode_order_key(raw)
             (self._order if table == TOMBSTONE_ORDER else self._delay_order)[ordered] = index
 

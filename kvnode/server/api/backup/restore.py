@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 import structlog
 
+from kvnode.common.sensitive import Marks
 from kvnode.errors import BadRequest, Overloaded
 from kvnode.server.api.backup.archive import LoadedArchive
 from kvnode.server.api.backup.archive.acls import AclRecord, record_key
@@ -35,6 +36,7 @@ from kvnode.server.core.acl.lookup import find, has_rules
 from kvnode.server.core.acl.models import BOOTSTRAP, KINDS, Token, as_stored, from_row, put
 from kvnode.server.core.catalog.prepared_queries import rows_to_write
 from kvnode.server.core.feature_levels import LEVEL, level_of
+from kvnode.server.core.features import Feature
 from kvnode.server.core.store.admin_log import AdminChange, Author, as_document
 from kvnode.server.core.store.commands.acl import (
     RULES_CHANGED,
@@ -47,6 +49,7 @@ from kvnode.server.core.store.commands.acl import (
 from kvnode.server.core.store.commands.cluster import read_level
 from kvnode.server.core.store.commands.restore import header_row
 from kvnode.server.core.store.commands.restore_catalog import AclMode
+from kvnode.server.core.store.commands.sensitive import are_too_many, mark_rows, read_marks
 from kvnode.server.core.store.encoding.catalog import (
     check_key,
     encode_record,
@@ -161,7 +164,12 @@ def _plan(
             "(namespaces=merge)"
         )
     catalog = select_catalog(view, loaded.catalog, omissions)
-    _require_level(catalog, read_level(view.get))
+    _require_level(catalog, loaded.marks, read_level(view.get))
+    if loaded.marks.names and are_too_many((loaded.marks | read_marks(view)).names):
+        raise BadRequest(
+            "the archive and the cluster together have too many sensitive marks; nothing was restored. "
+            "Remove some with kvnode kv sensitive remove"
+        )
     records = loaded.acls.records
     if not options.replace_acls:
         if has_rules(view):
@@ -191,13 +199,20 @@ def _with_secrets(records: Table[AclRecord], view: View) -> Table[AclRecord]:
     return records
 
 
-def _require_level(catalog: SelectedCatalog, level: int) -> None:
+def _require_level(catalog: SelectedCatalog, marks: Marks, level: int) -> None:
     """Reject the records that older members could not read."""
-    if level < LEVEL and any(level_of(check) > level for node in catalog for check in node.checks):
-        raise BadRequest(
-            "the archive has health checks of a newer feature level than the cluster's; nothing was "
-            "restored. Run kvnode operator upgrade finalize first"
-        )
+    if marks.names and level < Feature.SENSITIVE_MARKS.level:
+        newer = "sensitive marks"
+    elif level < LEVEL and any(
+        level_of(check) > level for node in catalog for check in node.checks
+    ):
+        newer = "health checks"
+    else:
+        return
+    raise BadRequest(
+        f"the archive has {newer} of a newer feature level than the cluster's; nothing was "
+        "restored. Run kvnode operator upgrade finalize first"
+    )
 
 
 def _rows(highest: int, plan: _Plan, loaded: LoadedArchive) -> Iterator[Row]:
@@ -205,6 +220,7 @@ def _rows(highest: int, plan: _Plan, loaded: LoadedArchive) -> Iterator[Row]:
     yield header_row(highest)
     yield from (quota.row() for quota in loaded.quotas)
     yield from (limit.row() for limit in loaded.client_limits)
+    yield from mark_rows(loaded.marks.names)
     queries: Table[Row] = Table(loaded.queries.scratch)
     for query in loaded.queries:
         for row in rows_to_write(query):

@@ -254,6 +254,11 @@ def _describe_rejected(rejection: Refused, command: Command) -> tuple[int, str]:
                 f"nothing was changed: the write would exceed the quota of {rejection.number} {unit} on the "
                 f"prefix {key}; delete keys or raise the quota (kvnode quota set)"
             )
+        case RefusalReason.TOO_MANY_MARKS:
+            return 409, (
+                f"nothing was changed: the sensitive marks would exceed the limit of {rejection.number} "
+                "names or 1 MiB; mark folders instead of their keys (kvnode kv sensitive list)"
+            )
         case RefusalReason.REGISTRY:
             return 500, rejection.key.decode()
         case RefusalReason.OTHER_REQUEST:

@@ -83,6 +83,12 @@ def _deleted_tree(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
     return authorizer.reads_any_below(raw[1:])
 
 
+def _mark(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
+    """A mark is visible if it covers a readable key."""
+    rules = authorizer.unaudited()
+    return _key(rules, raw, b"") or rules.reads_any_below(raw[1:].removesuffix(b"/") + b"/")
+
+
 def _held_key(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
     key = raw[1 + SESSION_ID_CHARACTERS :]
     return authorizer.allows("key", Access.LIST if authorizer.requires_list else Access.READ, key)
@@ -172,6 +178,7 @@ _FILTERS: Final[dict[int, RowFilter]] = {
         records.INDEXES: _index,
         records.QUOTAS: _operator,  # their usage includes hidden keys
         records.CLIENT_LIMITS: _operator,
+        records.SENSITIVE: _mark,
         records.ADMIN_LOG: _admin_change,
         # These rows only refer to rows of the tables above, or contain no user data.
         records.BY_NAME: _always,

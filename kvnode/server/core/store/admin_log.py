@@ -22,7 +22,7 @@ from kvnode.server.core.store.encoding.records import (
 )
 
 ACL_KINDS: Final = ("token", "login", "policy", "role", "template", "auth-method", "binding-rule")
-OPERATOR_KINDS: Final = ("quota", "limit", "restore", "member")
+OPERATOR_KINDS: Final = ("quota", "limit", "sensitive", "restore", "member")
 MAINTENANCE_KIND: Final = "maintenance"
 KINDS: Final = (*ACL_KINDS, *OPERATOR_KINDS, MAINTENANCE_KIND)
 CHANGES_MAX: Final = 1000

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Final
 
+from kvnode.common.sensitive import Marks
 from kvnode.errors import CorruptLog, InvariantBroken
 from kvnode.server.core.features import Feature
 from kvnode.server.core.store import admin_log
@@ -28,6 +29,7 @@ from kvnode.server.core.store.commands.restore import (
     read_restore_record,
 )
 from kvnode.server.core.store.commands.restore_catalog import AclMode, CatalogMerge
+from kvnode.server.core.store.commands.sensitive import mark_name, read_marks
 from kvnode.server.core.store.encoding.catalog import (
     CRITICAL,
     bound_keys,
@@ -62,6 +64,7 @@ from kvnode.server.core.store.encoding.records import (
     PARAMETERS,
     QUOTAS,
     RESTORE,
+    SENSITIVE,
     SERVICES,
     SESSION_ID_CHARACTERS,
     SESSIONS,
@@ -93,7 +96,7 @@ from kvnode.server.core.store.snapshot import BatchedWriter, check_empty, read_c
 
 _MERGED: Final = (ACL, NODES, SERVICES, CHECKS)
 """The tables that only a complete restore may stage."""
-_NEED_HEADER: Final = (RESTORE, QUOTAS, CLIENT_LIMITS, *_MERGED, TTLS)
+_NEED_HEADER: Final = (RESTORE, QUOTAS, CLIENT_LIMITS, SENSITIVE, *_MERGED, TTLS)
 ORDER: Final = (*_NEED_HEADER, SESSIONS, DELAYS, KV)
 """The tables that pieces may hold, in the required order."""
 _RANKS: Final = {table: rank for rank, table in enumerate(ORDER)}
@@ -158,6 +161,7 @@ class Rebuild:
         self._prefixes: QuotaPrefixes | None = None
         self._usage: Usage = {}
         self._former = Meta()
+        self._marks = Marks()
 
     def prepare(self, source: EngineSnapshot, has_space: Callable[[], bool] = lambda: True) -> bool:
         """Process the pieces that were staged since the last call, and write their settled keys.
@@ -236,7 +240,8 @@ class Rebuild:
         with closing(source.scan(META_KEY, META_KEY + b"\0")) as rows:
             self._former = decode_meta(next(rows)[1])
         self._index = max(index + self._former.index_offset, (self._highest or 0) + 1)
-        self._copy_tables(source, KEPT)
+        self._copy_tables(source, (*KEPT, SENSITIVE))  # an older archive must not reveal values
+        self._marks = read_marks(source)
         self._continue_admin_log(source, command)
         if self._highest is None:
             self._copy_tables(source, _KEPT_WITHOUT_HEADER)
@@ -342,7 +347,9 @@ class Rebuild:
                 self._put(raw, self._delay(raw, record))
             elif table == TTLS:
                 self._countdowns[raw[1:]] = Countdown(*COUNTDOWN.decode(raw, record))
-            elif table == CLIENT_LIMITS:
+            elif table == CLIENT_LIMITS or (
+                table == SENSITIVE and mark_name(raw[1:]) not in self._marks.names
+            ):
                 self._put(raw, record)
             elif table in _MERGED:
                 assert self._catalog is not None, "_check requires a header for these tables"

@@ -34,9 +34,17 @@ class RefusalReason(IntEnum):
     KEYS_QUOTA = 12
     BYTES_QUOTA = 13
     """``Refused.key`` is the prefix of the exceeded quota, and ``Refused.number`` is its limit."""
+    TOO_MANY_MARKS = 14
+    """The cluster cannot store more sensitive marks. ``Refused.number`` is the limit."""
 
 
-@since(reason={RefusalReason.KEYS_QUOTA: Feature.QUOTAS, RefusalReason.BYTES_QUOTA: Feature.QUOTAS})
+@since(
+    reason={
+        RefusalReason.KEYS_QUOTA: Feature.QUOTAS,
+        RefusalReason.BYTES_QUOTA: Feature.QUOTAS,
+        RefusalReason.TOO_MANY_MARKS: Feature.SENSITIVE_MARKS,
+    }
+)
 class Refused(NamedTuple):
     """The result of a command that was rejected and changed nothing."""
 

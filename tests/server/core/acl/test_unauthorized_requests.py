@@ -32,6 +32,7 @@ ATTEMPTS = {
     "PUT /v1/kv/b/y/?move=b/&recurse": 'key_prefix "b/" { policy = "write" }',
     "DELETE /v1/kv/b/x": 'key "b/x" { policy = "write" }',
     "DELETE /v1/kv/b/?recurse": 'key_prefix "b/" { policy = "write" }',
+    "PUT /v1/sensitive/b/x": 'key "b/x" { policy = "write" }',
     "PUT /v1/session/create": 'session_prefix "" { policy = "write" }',
     "PUT /v1/event/fire/deploy": 'event "deploy" { policy = "write" }',
     "PUT /v1/agent/service/register": 'service "web" { policy = "write" }',

@@ -45,6 +45,7 @@ from kvnode.server.core.store.commands.purge import ExpireValues, PurgeHistory
 from kvnode.server.core.store.commands.quota import SetQuota
 from kvnode.server.core.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
 from kvnode.server.core.store.commands.retention_plan import RetentionPlan
+from kvnode.server.core.store.commands.sensitive import SetSensitive
 from kvnode.server.core.store.commands.sessions import (
     KvLock,
     KvPut,
@@ -104,6 +105,7 @@ COMMANDS: list[Command] = [
     RaiseLevel(1),
     SetQuota(b"a/", 0, None),
     SetClientLimit("192.0.2.1", "", 1500),
+    SetSensitive(b"a/", True),
     RecordUse("cluster+1"),
     TrimHistory(7, plan=RetentionPlan(((5, 2),), ((0, 3),), (4,), 1, bytes(16))),
     SetProbers(("a", "b")),
@@ -186,6 +188,7 @@ def test_command_numbers_are_never_reused() -> None:
         10: "Txn",
         50: "SetQuota",
         51: "SetClientLimit",
+        56: "SetSensitive",
         17: "ReportProbe",
         20: "AutopilotSet",
         21: "EventFire",

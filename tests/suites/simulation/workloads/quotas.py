@@ -4,6 +4,7 @@
 - No write increases a usage beyond its limit, and a rejected one changes nothing.
 - A plain write is rejected only if it does not fit, and a delete never is.
 - The client limits that a store holds in memory equal its records.
+- The copy of a sensitive key is sensitive.
 """
 
 from kvnode.server.core.features import Feature
@@ -13,6 +14,7 @@ from kvnode.server.core.store.commands.client_limit import SetClientLimit
 from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.server.core.store.commands.kv_copy import KvCopy
 from kvnode.server.core.store.commands.quota import SetQuota
+from kvnode.server.core.store.commands.sensitive import SetSensitive, read_marks
 from kvnode.server.core.store.encoding.records import KV, decode_key, key_range
 from kvnode.server.core.store.quotas import read_quotas
 from kvnode.server.core.store.results import RefusalReason, Refused, Value
@@ -29,7 +31,7 @@ class Quotas(Workload):
     """Checks the accounting and the enforcement of quotas."""
 
     name = "quotas"
-    commands = (SetQuota, SetClientLimit)
+    commands = (SetQuota, SetClientLimit, SetSensitive)
     weights = (0.0, 0.0, 0.0, 3.0)
 
     def __init__(self, bench: Bench) -> None:
@@ -49,6 +51,8 @@ class Quotas(Workload):
             choices.append(SetQuota(rng.choice((_ROOT, folder)), *limits))
         if node.level >= Feature.CLIENT_LIMITS.level:
             choices.append(SetClientLimit(f"192.0.2.{rng.randrange(3)}", "", rng.randrange(3)))
+        if node.level >= Feature.SENSITIVE_MARKS.level:
+            choices.append(SetSensitive(rng.choice((folder, key)), rng.random() < 0.5))
         self.bench.write(client, node, rng.choice(choices))
 
     def committed(self, index: int, command: Command, value: Value) -> None:
@@ -58,6 +62,12 @@ class Quotas(Workload):
         )
         if self.bench.oracle.client_limits != read_client_limits(engine):
             raise Violation(f"the client limits in memory are outdated at {index}")
+        if isinstance(command, KvCopy) and isinstance(value, int):
+            marks = read_marks(engine)
+            for key in (key.decode() for key in before if key.startswith(command.source)):
+                copy = command.target.decode() + key[len(command.source) :]
+                if marks.covers(key) and not marks.covers(copy):
+                    raise Violation(f"{command} at {index} did not mark {copy}")
         for quota in read_quotas(engine):
             old, new = _usage(before, quota.prefix), _usage(after, quota.prefix)
             if new != (quota.keys, quota.size):

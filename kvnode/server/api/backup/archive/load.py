@@ -21,6 +21,7 @@ import msgpack
 from kvnode.common.gocompat.go_text import parse_duration_ns
 from kvnode.common.gocompat.scopes import MergedScopes
 from kvnode.common.limits import ARCHIVE_INDEX, LimitError
+from kvnode.common.sensitive import NO_MARKS, Marks
 from kvnode.errors import BadArchive, BadRequest
 from kvnode.server.api.backup.archive import acls as access
 from kvnode.server.api.backup.archive import state as records
@@ -32,6 +33,7 @@ from kvnode.server.api.backup.archive.protections import archived_protections
 from kvnode.server.api.backup.archive.queries import QueryReader
 from kvnode.server.api.backup.archive.quotas import archived_quotas
 from kvnode.server.api.backup.archive.scratch import ScratchRows, Table
+from kvnode.server.api.backup.archive.sensitive import archived_marks
 from kvnode.server.api.backup.archive.state import (
     ArchiveRecord,
     Fields,
@@ -112,6 +114,7 @@ class LoadedArchive(NamedTuple):
     namespaces: str = ""
     """The effect of merging its namespaces and partitions, or empty if it has only the default ones."""
     protections: Protections | None = None
+    marks: Marks = NO_MARKS
 
 
 def load(state: IO[bytes], index: int = 0, scratch: ScratchRows | None = None) -> LoadedArchive:
@@ -161,6 +164,7 @@ def _load(state: IO[bytes], index: int, scratch: ScratchRows) -> LoadedArchive:
         archived_client_limits(reader.header),
         first_pass.namespaces(),
         archived_protections(reader.header),
+        archived_marks(reader.header),
     )
 
 

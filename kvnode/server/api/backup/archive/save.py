@@ -9,6 +9,7 @@ from kvnode.server.api.backup.archive.client_limits import client_limit_fields
 from kvnode.server.api.backup.archive.deadlines import ttl_fields
 from kvnode.server.api.backup.archive.protections import protection_fields
 from kvnode.server.api.backup.archive.quotas import quota_fields
+from kvnode.server.api.backup.archive.sensitive import mark_fields
 from kvnode.server.api.backup.archive.state import (
     EXTRA,
     KV,
@@ -77,9 +78,10 @@ def state_chunks(
 
 
 def _header(view: View, protections: Protections | None) -> Fields:
-    """Return the header fields that only kvnode has: protections, quotas, client limits and lock-delays."""
+    """Return the header fields that only kvnode has: protections, quotas, limits, marks and lock-delays."""
     delays = [[raw[1:], decode_delay(raw, record)[1]] for raw, record in view.rows(DELAYS)]
     fields = protection_fields(protections) | quota_fields(view) | client_limit_fields(view)
+    fields |= mark_fields(view)
     if delays:
         fields[b"LockDelays"] = delays
     return {EXTRA: fields} if fields else {}

@@ -13,7 +13,7 @@ from kvnode.server.api.http.routes.access import agent_token
 from kvnode.server.api.http.routes.access.acl import AclRoutes
 from kvnode.server.api.http.routes.history import admin_changes, purge, times, write_log
 from kvnode.server.api.http.routes.history.feed import Feeds
-from kvnode.server.api.http.routes.keys import quotas, search
+from kvnode.server.api.http.routes.keys import quotas, search, sensitive
 from kvnode.server.api.http.routes.keys.batch import BatchRoutes
 from kvnode.server.api.http.routes.keys.kv import KeyRoutes
 from kvnode.server.api.http.routes.keys.plan import PlanRoutes
@@ -77,6 +77,7 @@ def build_routes(
         *purge.routes(settings),
         *write_log.routes(settings, access),
         *search.routes(settings),
+        *sensitive.routes(settings),
         *times.routes(context.changed_at),
         *declare(HealthRoutes(context).routes(), before_acls=True),
         *AclRoutes(replica, access, settings).routes(),

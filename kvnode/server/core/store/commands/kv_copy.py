@@ -5,6 +5,7 @@ from contextlib import closing
 from typing import NamedTuple
 
 from kvnode.common.scheduling.steps import Steps
+from kvnode.common.sensitive import Marks
 from kvnode.server.core.store.batch import Batch
 from kvnode.server.core.store.commands.base import applies
 from kvnode.server.core.store.commands.kv import drop_key
@@ -13,6 +14,7 @@ from kvnode.server.core.store.commands.permissions import (
     Access,
     Permission,
 )
+from kvnode.server.core.store.commands.sensitive import add_marks, mark_name, read_marks
 from kvnode.server.core.store.encoding.records import (
     KV,
     Cause,
@@ -39,7 +41,7 @@ class KvCopy(NamedTuple):
 
     Result: the number of keys, False if ``cas`` did not match, or ``Refused``. All keys are read before
     any is written, so source and target may overlap. The value, flags and TTL are copied, and the TTL
-    restarts. Locks are not copied.
+    restarts. Locks are not copied. The copy of a sensitive key is marked too.
     """
 
     source: bytes
@@ -97,6 +99,8 @@ def copy_keys(batch: Batch, index: int, command: KvCopy) -> Steps[Result]:
             if source.target not in moved_keys and batch.get(KV + source.target) is not None:
                 return Result(Refused(RefusalReason.TARGET_EXISTS, 0, source.target), index)
             yield
+    if (rejection := (yield from _inherit_marks(batch, command, sources))) is not None:
+        return Result(rejection, index)
     cause = Cause.MOVE if command.move else Cause.COPY
     if command.move:
         for source in sources:
@@ -137,6 +141,24 @@ def _check_sources(sources: list[_Source], command: KvCopy) -> Refused | None:
         if command.move and source.pair.session:
             return Refused(RefusalReason.SOURCE_LOCKED, 0, source.key)
     return None
+
+
+def _inherit_marks(batch: Batch, command: KvCopy, sources: list[_Source]) -> Steps[Refused | None]:
+    """Mark the copies of sensitive keys. There are no marks below their feature level."""
+    marks = read_marks(batch)
+    if not marks.names:
+        return None
+    wanted = (
+        marks.moved(mark_name(command.source), mark_name(command.target))
+        if command.tree
+        else Marks()
+    )
+    covered, keys = marks | Marks(wanted.names - {""}), []
+    for source in sources:
+        if marks.covers(mark_name(source.key)) and not covered.covers(mark_name(source.target)):
+            keys.append(mark_name(source.target))
+        yield
+    return add_marks(batch, marks, marks.lacking(wanted, keys))
 
 
 def _write_copy(batch: Batch, index: int, source: _Source, cause: Cause) -> None:

@@ -103,6 +103,9 @@ QUOTAS: Final = b"l"
 CLIENT_LIMITS: Final = b"L"
 """Rate limits: ``L`` + client -> rate and accessor ID (see ``store.client_limits``)."""
 
+SENSITIVE: Final = b"S"
+"""Sensitive marks: ``S`` + key or folder -> version (see ``commands.sensitive``)."""
+
 ADMIN_LOG: Final = b"H"
 """Administrative changes: ``H`` + kind + NUL + number -> change (see ``store.admin_log``)."""
 
@@ -124,7 +127,7 @@ MARKED: Final = frozenset(
         IDEMPOTENCY_KEYS,
         IDEMPOTENCY_COUNT,
     }
-    | {NODES, SERVICES, CHECKS, INDEXES, ACL, QUOTAS, CLIENT_LIMITS, ADMIN_LOG}
+    | {NODES, SERVICES, CHECKS, INDEXES, ACL, QUOTAS, CLIENT_LIMITS, SENSITIVE, ADMIN_LOG}
 )
 """Tables whose records start with a mark and are part of the digest."""
 TABLES: Final = (

@@ -6,7 +6,8 @@
 ``preconditions``  ``If-Match`` and ``If-None-Match``
 ``txn``            ``/v1/txn``
 ``batch``          ``/batch``: thousands of keys in one atomic write
-``search``         ``/search``
+``search``         ``/search``, and the search in earlier values
+``sensitive``      the marks of keys whose values are not displayed
 ``quotas``         quotas, and the size of the keys under a prefix
 =================  ==================================================================
 """
