@@ -7,7 +7,7 @@ needs. The files are plain ES modules, with no framework and no build step. Each
 Frame        ``app.js`` (entry point and routing), ``freshness.js``, ``page.js``, ``dom.js``,
              ``timestamps.js``
 Requests     ``api.js``, ``reasons.js``, ``watch.js``, ``permissions.js``, ``sign-in.js``, ``oidc.js``,
-             ``oidc-callback.js``
+             ``oidc-callback.js``, ``sensitive.js``
 Overview     ``overview.js``, ``health.js``, ``members.js``, ``graphs.js``, ``chart.js``
 Tables       ``catalog.js``, ``sessions.js``, ``cluster.js``, ``usage.js``, ``acls.js``, ``acl-editor.js``,
              ``grants.js``
@@ -31,6 +31,7 @@ Invariants
 - A module that holds data registers with ``freshness.js``, which polls it, marks it as out of date, renews
   it on Refresh, and removes it when the token or its rights change.
 - Stored data is inserted as text, never as markup.
+- A sensitive value and its size are displayed only after a click on Reveal. The mask is never a value.
 - A view states when ACLs may hide data, and offers only the actions that the token may take.
 - Saving or deleting a key uses compare-and-set with the displayed index, so it never silently overwrites a
   concurrent change. Saving preserves the flags, the TTL, and a held lock with its LockIndex.

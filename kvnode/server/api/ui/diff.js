@@ -10,6 +10,7 @@ const ROWS_MAX = 3000;
 const WORD_DIFF_LENGTH_MAX = 2000;
 
 let revisions = [];
+let areRevisionsMasked = false;
 
 const linesOf = (content) => (content ? content.text.replaceAll("\r", "␍").split("\n") : []);
 
@@ -57,7 +58,11 @@ function notesOn(before, after) {
   ];
 }
 
-function compare(before, after, notes) {
+function compare(before, after, notes, isMasked) {
+  if (isMasked) {
+    const differ = before && after && !sameBytes(asBytes(before), asBytes(after));
+    return { rows: [], note: [differ ? "The sensitive value changed." : "The value is sensitive.", ...notes].join(" ").trim() };
+  }
   const rows = [];
   for (const row of rowsOf(linesOf(before), linesOf(after))) {
     if (rows.length === ROWS_MAX) {
@@ -70,10 +75,10 @@ function compare(before, after, notes) {
 }
 
 // Returns an element that compares two contents. One of them is null if the key did not exist.
-export function diffTable(before, after) {
+export function diffTable(before, after, isMasked = false) {
   const only = before ?? after;
   const facts = [only.flags === "0" ? "" : `Flags: ${only.flags}.`, only.ttl ? `TTL: ${only.ttl}.` : ""];
-  const { rows, note } = compare(before, after, before && after ? notesOn(before, after) : facts);
+  const { rows, note } = compare(before, after, before && after ? notesOn(before, after) : facts, isMasked);
   const columns = make("colgroup", {}, ...Array.from({ length: 4 }, () => make("col")));
   return make("div", {}, make("div", { className: "diff", tabIndex: 0 }, make("table", {}, columns, make("tbody", {}, ...rows))), make("p", { className: "small" }, note));
 }
@@ -81,14 +86,14 @@ export function diffTable(before, after) {
 function draw() {
   const [before, after] = ["diff-from", "diff-to"].map((id) => revisions[$(id).value]);
   const { rows, note } = before.isPurged || after.isPurged ? { rows: [], note: "One of these values was erased from the history." }
-    : compare(before.content, after.content, notesOn(before.content, after.content));
+    : compare(before.content, after.content, notesOn(before.content, after.content), areRevisionsMasked);
   $("diff").replaceChildren(...rows);
   $("diff-note").textContent = note;
 }
 
 // Compares the revision at position `at` of a key's history with the one before it. `labelOf` describes a revision.
-export function showDiff(key, history, at, labelOf) {
-  revisions = history;
+export function showDiff(key, history, at, labelOf, isMasked) {
+  [revisions, areRevisionsMasked] = [history, isMasked];
   $("diff-title").textContent = key;
   for (const [id, selected] of [["diff-from", at + 1], ["diff-to", at]]) {
     $(id).replaceChildren(...history.map((revision, value) => make("option", { value }, labelOf(revision))));

@@ -9,6 +9,7 @@ import { keepCurrent } from "./freshness.js";
 import { clearHistory, loadHistory, purgeHistory, readHistory } from "./history.js";
 import { $, counted, make, perform, saveFile, toast } from "./dom.js";
 import { asBytes, asDuration, checkFlags } from "./encoding.js";
+import { readMarks } from "./sensitive.js";
 import { formatDuration, timeOf } from "./timestamps.js";
 import { forgetUndo, offerUndo } from "./undo.js";
 import { drawValue, isSameValue, NO_TEXT, putValue, replaceValue, startValue, typedValue } from "./value.js";
@@ -22,6 +23,8 @@ let theirs; // the concurrently changed entry; null if it was deleted, undefined
 let shown = null; // the key whose text the editor holds
 let saving = false;
 let isWritable = true; // whether the token may change the open key
+let isSensitive = () => true; // by the marks that were read after the open key
+let revealed = null; // the key whose sensitive values the user has asked for or typed
 let suggested = ""; // the prefilled name of a new key
 let onKeyChanged = () => {}; // called with the open key after a save or a delete
 
@@ -30,6 +33,8 @@ const watcher = new Watcher();
 export const openedKey = () => key;
 const isDirty = () => key !== null && !$("form").inert
   && (base.isReplaced || !isSameValue(typedValue(), base) || (key === "" && ($("key").value !== suggested || $("ttl").value !== "")));
+
+const isMasked = () => Boolean(key) && key !== revealed && isSensitive(key);
 
 export const mayLeave = () => !isDirty()
   || confirm(`Discard unsaved changes to ${key === "" ? "the new key" : key}?`);
@@ -48,11 +53,12 @@ const fact = (name, ...values) => make("div", {}, make("dt", { textContent: name
 const indexFact = (name, index) => fact(name, timeOf(index), make("span", { className: "quiet" }, ` at index ${index}`));
 
 function drawMetadata() {
+  $("form").classList.toggle("masked", isMasked());
   $("facts").hidden = key === "";
   $("facts").replaceChildren(...(base.index ? [
     ...(base.index > base.created ? [indexFact("modified", base.index)] : []),
     indexFact("created", base.created),
-    fact("size", counted(base.size, "byte")),
+    ...(isMasked() ? [] : [fact("size", counted(base.size, "byte"))]),
     ...(base.ttl ? [fact("TTL", `${formatDuration(base.ttl)}, restarts on every save`)] : []),
     ...(base.lock ? [fact("lock index", base.lock)] : []),
     ...(base.session ? [fact("held by session", base.session)] : []),
@@ -114,6 +120,7 @@ function draw() {
 
 function show(name, entry) {
   [key, base, theirs] = [name, entry, undefined];
+  if (name !== revealed) revealed = null;
   putValue(entry, name === "" || name !== shown);
   shown = name;
   draw();
@@ -124,7 +131,7 @@ let loaded = null; // the revision that was last loaded into the editor
 // Reads the history if it is open, and returns its revisions. A loaded value that has been erased is discarded,
 // unless it was edited.
 async function drawHistory() {
-  const revisions = key && $("past").open ? await loadHistory(key, loadRevision) : clearHistory();
+  const revisions = key && $("past").open ? await loadHistory(key, loadRevision, key === revealed) : clearHistory();
   const isErased = revisions?.some(({ index, isPurged }) => isPurged && index === loaded?.index);
   if (isErased && isDirty() && isSameValue(typedValue(), loaded.content)) {
     putValue(base, true);
@@ -143,6 +150,18 @@ async function loadRevision(index) {
 }
 
 // --- reading -------------------------------------------------------------------------------------
+
+// Like `readKey`, but also reads the marks, so that they are current before the value is shown.
+async function readWithMarks(name, options) {
+  const found = await readKey(name, options);
+  const marks = await readMarks();
+  if (key === name && !options?.signal?.aborted) {
+    const wasMasked = isMasked();
+    isSensitive = marks;
+    if (wasMasked !== isMasked() && !$("form").inert) drawMetadata();
+  }
+  return found;
+}
 
 // Applies the latest state of the open key (null if deleted) without discarding unsaved edits.
 function applyUpdate(entry) {
@@ -164,18 +183,18 @@ function applyUpdate(entry) {
 function watch() {
   const name = key;
   if (!name || document.hidden || $("form").inert) watcher.stop();
-  else watcher.start((options) => readKey(name, options), base.index, ({ entry }) => applyUpdate(entry));
+  else watcher.start((options) => readWithMarks(name, options), base.index, ({ entry }) => applyUpdate(entry));
 }
 
 async function refreshKey() {
   const name = key;
   if (!name) return;
-  const { entry } = await readKey(name);
+  const { entry } = await readWithMarks(name);
   if (key === name) applyUpdate(entry); // unless another key has been opened since
 }
 
 export function closeKey() {
-  key = null;
+  key = revealed = null;
   watch();
   draw();
 }
@@ -244,7 +263,7 @@ export async function openKey(name) {
   key = name;
   let entry;
   try {
-    const [found, [mayWrite]] = await Promise.all([readKey(name), allowed(`key:write:one:${name}`)]);
+    const [found, [mayWrite]] = await Promise.all([readWithMarks(name), allowed(`key:write:one:${name}`)]);
     if (!isCurrent()) return;
     [entry, isWritable] = [found.entry, mayWrite];
     if (!entry) {
@@ -314,6 +333,7 @@ async function save() {
   const isOpen = key === opened && base === began; // false if the user has navigated away
   if (isOpen && written) {
     [key, shown, base, theirs] = [name, name, written, undefined]; // edits made during the save stay in the editor
+    if (creating) revealed = name;
     draw();
     watch();
     toast("Saved.");
@@ -403,6 +423,11 @@ export function startEditor(whenPlaced) {
   $("delete").addEventListener("click", remove);
   $("purge").addEventListener("click", purge);
   $("download").addEventListener("click", download);
+  $("reveal").addEventListener("click", () => {
+    revealed = key;
+    draw();
+    $("value").focus();
+  });
   $("take").addEventListener("click", takeTheirs);
   $("keep").addEventListener("click", keepMine);
   $("reset").addEventListener("click", () => (key === "" ? newKey(suggested) : openKey(key)));

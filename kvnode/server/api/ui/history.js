@@ -6,6 +6,7 @@ import { $, button, counted, make, redraw } from "./dom.js";
 import { asContent, decodeBase64 } from "./encoding.js";
 import { keepCurrent } from "./freshness.js";
 import { hasAcls, may } from "./permissions.js";
+import { MASK, readMarks } from "./sensitive.js";
 import { ownToken } from "./sign-in.js";
 import { dateOf, timeOf } from "./timestamps.js";
 import { describeReach, readReach } from "./writes.js";
@@ -29,7 +30,7 @@ export async function readHistory(key, limit) {
 export async function purgeHistory(key) {
   const report = await (await apiRequest("DELETE", routePath("history", key))).json();
   const remaining = [
-    report.StillCurrent && `It is still the current value of ${report.StillCurrent.join(", ")}. Overwrite or delete it there, and erase again.`,
+    report.StillCurrent && `It is still in the current value of ${report.StillCurrent.join(", ")}. Overwrite or delete it there, and erase again.`,
     report.StillInHistory && `It is still in the history of ${report.StillInHistory.join(", ")}. Erase it there too.`,
     report.StillHidden && "A move left it in a key that you may not read. Ask someone who may write that key to erase again.",
   ].filter(Boolean);
@@ -73,15 +74,16 @@ export async function accessorOf(label) {
 const actionOf = ({ by, authorName }) => (authorName ? `${by} by ${authorName}` : by);
 const labelOf = (revision) => [revision.index, revision.time && new Date(revision.time).toLocaleString(), actionOf(revision)].filter(Boolean).join(" · ");
 
-function revisionRow(key, revisions, at, use) {
+function revisionRow(key, revisions, at, use, isMasked) {
   const { index, time, author, isPurged, content } = revisions[at];
-  const compare = button("Diff", () => showDiff(key, revisions, at, labelOf), "", `Diff of the change at index ${index}`);
+  const compare = button("Diff", () => showDiff(key, revisions, at, labelOf, isMasked), "", `Diff of the change at index ${index}`);
   compare.disabled = at === revisions.length - 1;
   const take = button("Load", () => use(index), "writes", `Load the value at index ${index}`);
   take.disabled = !content;
   take.title = "Load this value into the editor without saving it";
   let shown = isPurged ? "(erased)" : "(deleted)";
-  if (content) shown = content.bytes ? `${counted(content.bytes.length, "byte")}, binary` : content.text.slice(0, 200) + (content.text.length > 200 ? "…" : "");
+  if (content && isMasked) shown = MASK;
+  else if (content) shown = content.bytes ? `${counted(content.bytes.length, "byte")}, binary` : content.text.slice(0, 200) + (content.text.length > 200 ? "…" : "");
   return make("li", {}, make("b", {}, index), time ? dateOf(time) : timeOf(index),
     make("span", { title: author ?? "" }, actionOf(revisions[at])), compare, take, make("code", {}, shown));
 }
@@ -95,17 +97,18 @@ export function clearHistory() {
 }
 
 // Shows a key's history. `use` is called with the index of the revision that the user selects. Returns the
-// revisions, or undefined if they could not be shown.
-export async function loadHistory(key, use, limit = latest?.key === key ? latest.limit : PAGE_REVISIONS) {
+// revisions, or undefined if they could not be shown. Sensitive values are masked unless `isRevealed`.
+export async function loadHistory(key, use, isRevealed, limit = latest?.key === key ? latest.limit : PAGE_REVISIONS) {
   if (latest?.key !== key) clearHistory(); // the list still shows another key
   const mine = latest = { key, limit };
   try {
     const [{ revisions, more }, reach] = await Promise.all([readHistory(key, limit), readReach(key).then(describeReach, () => "")]);
     await Promise.all(revisions.filter(({ author }) => author).map(async (revision) => { revision.authorName = await describeAuthor(revision.author, revision.person); }));
+    const isMasked = !isRevealed && (await readMarks())(key);
     if (latest !== mine) return;
-    redraw($("revisions"), ...revisions.map((_, at) => revisionRow(key, revisions, at, use)));
+    redraw($("revisions"), ...revisions.map((_, at) => revisionRow(key, revisions, at, use, isMasked)));
     const older = revisions.length === limit && limit < REVISIONS_MAX
-      ? button("Show older", () => loadHistory(key, use, Math.min(2 * limit, REVISIONS_MAX)))
+      ? button("Show older", () => loadHistory(key, use, isRevealed, Math.min(2 * limit, REVISIONS_MAX)))
       : make("a", { href: `#changes/${hashOf(key).slice(2)}?fold=false` }, "Older revisions are under Changes.");
     redraw($("past-note"), more ? older : reach);
     return revisions;

@@ -4,6 +4,7 @@
 import { getJson } from "./api.js";
 import { $, make, sizeOf } from "./dom.js";
 import { decodeBase64 } from "./encoding.js";
+import { MASK, readMarks } from "./sensitive.js";
 import { timeOf } from "./timestamps.js";
 
 const KEYS_MAX = 200; // per request
@@ -28,8 +29,8 @@ export function previewOf(key) {
   const preview = known.get(key);
   if (!preview) return [];
   return [
-    make("span", { className: "preview" }, preview.Locked ? make("span", { className: "tag" }, "locked") : "", $("values").checked ? textOf(preview) : ""),
-    make("span", { className: "size" }, sizeOf(preview.Size)),
+    make("span", { className: "preview" }, preview.Locked ? make("span", { className: "tag" }, "locked") : "", $("values").checked ? preview.isMasked ? MASK : textOf(preview) : ""),
+    make("span", { className: "size" }, preview.isMasked ? "" : sizeOf(preview.Size)),
     timeOf(preview.ModifyIndex),
   ];
 }
@@ -50,8 +51,9 @@ async function load() {
   if (!keys.length) return;
   for (const key of keys) current.add(key);
   const previews = await getJson("api/previews", keys).catch(() => []); // the list reports its own failures
+  const isSensitive = await readMarks();
   for (const key of keys) known.set(key, null);
-  for (const preview of previews) known.set(preview.Key, preview);
+  for (const preview of previews) known.set(preview.Key, { ...preview, isMasked: isSensitive(preview.Key) });
   whenLoaded();
 }
 

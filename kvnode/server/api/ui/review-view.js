@@ -2,7 +2,7 @@
 // Draws the dialog of a `Review`.
 
 import { diffTable } from "./diff.js";
-import { $, counted, element, make } from "./dom.js";
+import { $, button, counted, element, make } from "./dom.js";
 import { asContent, decodeBase64 } from "./encoding.js";
 import { badge } from "./page.js";
 import { batchesOf, describeEffect } from "./restore.js";
@@ -25,15 +25,16 @@ const contentOf = (entry) =>
  * @param {string} caption
  * @param {Entry | null} before
  * @param {Entry | null} after
+ * @param {boolean} isMasked
  */
-function comparison(caption, before, after) {
+function comparison(caption, before, after, isMasked) {
   /** @param {string} text */
   const note = (text) => make("p", { className: "quiet small" }, text);
   if (!before && !after) return [];
   const missing = before?.Missing ?? after?.Missing;
   if (missing === "purged") return [note("A value was erased from the history.")];
   if (missing) return [note("A value is no longer in the history.")];
-  return [note(caption), diffTable(contentOf(before), contentOf(after))];
+  return [note(caption), diffTable(contentOf(before), contentOf(after), isMasked)];
 }
 
 /** @param {Step} step */
@@ -54,8 +55,9 @@ function stateLabel({ isDone, skip, isExpired, isConflict }) {
 /**
  * @param {Step} step
  * @param {boolean} isExpanded
+ * @param {boolean} isMasked
  */
-function keyRow(step, isExpanded) {
+function keyRow(step, isExpanded, isMasked) {
   const summary = make(
     "summary",
     {},
@@ -65,8 +67,10 @@ function keyRow(step, isExpanded) {
   );
   const row = make("details", { open: isExpanded }, summary);
   const addDiffs = () => {
-    row.append(...comparison(step.isConflict ? "This write" : "", step.before, step.after));
-    if (step.isConflict) row.append(...comparison("Since then", step.after, step.current));
+    row.append(...comparison(step.isConflict ? "This write" : "", step.before, step.after, isMasked));
+    if (step.isConflict) row.append(...comparison("Since then", step.after, step.current, isMasked));
+    const reveal = () => row.replaceWith(keyRow(step, true, false));
+    if (isMasked) row.append(button("Reveal", reveal, "", `Reveal the values of ${step.key}`));
   };
   row.addEventListener("toggle", addDiffs, { once: true });
   return row;
@@ -84,24 +88,24 @@ function rankOf({ isConflict, skip, isDone }) {
 
 /**
  * Appends the next page of keys, so that the expanded rows stay expanded.
- * @param {Step[]} steps
+ * @param {Review} review
  */
-export function showMoreKeys(steps) {
+export function showMoreKeys({ steps, isSensitive }) {
   const list = $("review-keys");
   const rest = [...steps]
     .sort((one, other) => rankOf(one) - rankOf(other))
     .slice(list.children.length);
   const isExpanded = steps.length <= EXPANDED_KEYS_MAX;
-  list.append(...rest.slice(0, PAGE_KEYS).map((step) => keyRow(step, isExpanded)));
+  list.append(...rest.slice(0, PAGE_KEYS).map((step) => keyRow(step, isExpanded, isSensitive(step.key))));
   const hidden = rest.length - PAGE_KEYS;
   $("review-more").hidden = hidden <= 0;
   $("review-more").textContent = `Show more (${hidden.toLocaleString()} hidden)`;
 }
 
-/** @param {Step[]} steps */
-export function resetKeys(steps) {
+/** @param {Review} review */
+export function resetKeys(review) {
   $("review-keys").replaceChildren();
-  showMoreKeys(steps);
+  showMoreKeys(review);
 }
 
 /** @param {Skipped[]} skipped */

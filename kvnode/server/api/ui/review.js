@@ -5,6 +5,7 @@ import { $, changed, element } from "./dom.js";
 import { may } from "./permissions.js";
 import { applySteps, readLimits, readUndo } from "./restore.js";
 import { drawReview, resetKeys, showMoreKeys } from "./review-view.js";
+import { readMarks } from "./sensitive.js";
 import { CHANGED_AGAIN, isOpen, planUndo } from "./undo-plan.js";
 import { failureOf } from "./writes.js";
 
@@ -36,6 +37,8 @@ export class Review {
   problem = "";
   plan = planUndo(this.steps, this.choices);
   mayHideKeys = false;
+  /** @type {(key: string) => boolean} Read after the steps. */
+  isSensitive = () => true;
 
   #dialog = element("review-box", HTMLDialogElement);
   /** Aborts the current reads or writes. */
@@ -73,7 +76,7 @@ export class Review {
     $("review-form").onchange = ({ target }) => {
       if (target instanceof HTMLInputElement) this.#choose(target);
     };
-    $("review-more").onclick = () => showMoreKeys(this.steps);
+    $("review-more").onclick = () => showMoreKeys(this);
     $("review-close").onclick = (event) => this.#stop(event);
     this.#dialog.oncancel = (event) => this.#stop(event);
     // Navigation or a second Escape closes the dialog, but writes in progress must be reported.
@@ -112,7 +115,7 @@ export class Review {
     this.steps = steps;
     this.choices = { onConflict: "", revivesExpired: false };
     this.acceptsSplitMove = false;
-    resetKeys(steps);
+    resetKeys(this);
     this.#replan();
   }
 
@@ -148,6 +151,7 @@ export class Review {
         readLimits(),
       ]);
       this.limits = limits;
+      this.isSensitive = await readMarks();
       this.mayHideKeys = !may.readAllKeys && !undo.isWhole;
       return signal.aborted ? null : undo.steps;
     } catch (error) {

@@ -5,6 +5,7 @@ import { keepCurrent } from "./freshness.js";
 import { linkOf, listedNames, listedPrefix, listFound } from "./keys.js";
 import { apiRequest, hashOf, readPage, routePath } from "./api.js";
 import { $, counted, make, toast } from "./dom.js";
+import { MASK, readMarks } from "./sensitive.js";
 
 const PAGE_NAMES = 10_000; // per request
 const PAGE_MATCHES = 500;
@@ -53,11 +54,12 @@ async function searchValues(level, wanted, hits, signal) {
       else missed += 1;
       lines.set(Key, line);
     }
+    const isSensitive = await readMarks();
     if (signal.aborted) return;
     after = response.headers.get("X-Kvnode-Next-After");
     listFound({
       names: hits,
-      detailsOf: (name) => excerptOf(lines.get(name)),
+      detailsOf: (name) => (isSensitive(name) ? [make("span", { className: "preview" }, MASK)] : excerptOf(lines.get(name))),
       note: `Found in ${counted(hits.length, "value")}${stateOf(after, hits)}${missed ? ` Too large to search for this text: ${counted(missed, "value")}.` : ""}`,
     });
   }
