@@ -26,7 +26,7 @@ SECTIONS: Final = {
         "Internal": "kubernetes",
     },
     "kvnode kv": {
-        "Read and write": "get put delete list grep cp mv txn import apply export",
+        "Read and write": "get put delete list grep cp mv txn import apply export sensitive",
         "Look at the past": "log history diff",
         "Correct mistakes": "undo rollback purge",
         "Follow new changes": "changes watch",

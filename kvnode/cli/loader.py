@@ -22,6 +22,7 @@ _PARTS: Final = {
     "kv changes": "changes:changes",
     "kv export": "import_export:export",
     "kv grep": "grep:grep",
+    "kv sensitive": "sensitive:app",
     "kv import": "import_export:import_",
     "kv apply": "apply:apply",
     "kv txn": "txn:txn",

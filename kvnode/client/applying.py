@@ -28,6 +28,7 @@ from kvnode.client.origin import number_in
 from kvnode.client.planning.sources import read_key
 from kvnode.client.results import parse_boolean, parse_results
 from kvnode.client.routes import Reply, kv_path, make_query
+from kvnode.client.sensitive import inherit_marks
 from kvnode.client.transactions import Transaction
 from kvnode.client.wording import with_missing_permission
 from kvnode.errors import BadRequest, Conflict, Reason, TransactionFailed, ValueTooLarge
@@ -115,6 +116,7 @@ class PlanWriter:
         pending, is_split = self._pending, False
         if expiring := next((key for key, _, new in pending if new and new.ttl), None):
             await self._requester.require_kvnode(f"the TTL of {expiring}")
+        await inherit_marks(self._requester, self._plan.marks)
         if pending and len(self._next_group()) < len(pending):
             self._limits = await self._batch_limits() or _TRANSACTION
         while pending:

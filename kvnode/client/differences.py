@@ -9,6 +9,7 @@ from typing import Final, Literal, NamedTuple
 from kvnode.client.exclusions import Exclusions, is_within
 from kvnode.client.results import KVPair
 from kvnode.client.routes import raw_value
+from kvnode.common.sensitive import EVERYTHING, NO_MARKS, Marks
 from kvnode.errors import BadRequest, Conflict, DoubtfulChange
 
 LOCK_FLAGS: Final = 3304740253564472344
@@ -37,6 +38,8 @@ class Source:
     """False for an export that omits TTLs. They are not compared then."""
     lists: Set[str] | None = None
     """The names of the lists, whose old items must not remain. By default, the keys' names tell them."""
+    marks: Marks | None = field(default=NO_MARKS, compare=False, repr=False)
+    """Internal: the sensitive marks, or None if they could not be read."""
 
     @property
     def incomplete_prefixes(self) -> Mapping[str, str]:
@@ -177,6 +180,8 @@ class Plan:
     """Internal: the ``doubts`` that no other field shows."""
     prefix: str = field(default="", compare=False)
     """The prefix of the keys."""
+    marks: Marks = field(default=NO_MARKS, compare=False, repr=False)
+    """Internal: the sensitive marks that the target inherits before the first write."""
     basis: Basis | None = field(default=None, compare=False, repr=False)
     """Internal: the data that ``save_plan`` needs."""
 
@@ -324,7 +329,21 @@ def plan_changes(present: Source, source: Source, *, prune: bool, exclude: Itera
         if name in source.pairs and pair.key not in differing
     )
     basis = Basis(prefix=prefix, prune=prune, equal=equal, exclusions=exclusions)
-    return replace(plan, skipped=skipped, hazards=tuple(exclusions.doubts()), basis=basis)
+    hazards = tuple(exclusions.doubts())
+    if source.marks is None:
+        hazards += ("the sensitive marks of the source cannot be read, so the copies get none",)
+    marks = _inherited_marks(source, prefix, exclusions)
+    return replace(plan, skipped=skipped, hazards=hazards, marks=marks, basis=basis)
+
+
+def _inherited_marks(source: Source, prefix: str, exclusions: Exclusions) -> Marks:
+    """Return the marks of a source's copies. The empty name masks all of them, but is never stored."""
+    if source.marks is None:
+        return EVERYTHING
+    wanted = source.marks.moved("", prefix).names
+    included = Marks(frozenset(name for name in wanted if not exclusions.covers(name)))
+    keys = [prefix + name for name in source.pairs if source.marks.covers(name)]
+    return Marks(frozenset(NO_MARKS.lacking(included, keys)))
 
 
 def keys_beside_folder(plan: Plan, prefix: str) -> tuple[str, ...]:

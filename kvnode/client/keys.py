@@ -25,6 +25,7 @@ from kvnode.client.routes import (
     raw_value,
     require_key,
 )
+from kvnode.client.sensitive import read_marks, write_mark
 from kvnode.errors import DoubtfulChange, NotNow
 
 if TYPE_CHECKING:  # slow to import
@@ -154,6 +155,21 @@ class Keys:
         # Not retried after an unknown outcome, because a second purge would return 0.
         return results.parse_purged((await self.requester.request("DELETE", path, query)).body)
 
+    async def mark_sensitive(self, name: str) -> bool:
+        """Mark a key or a folder, so that commands and the web UI do not display its values.
+
+        Returns False if it had this mark already. Reads still return the values. Requires kvnode.
+        """
+        return await write_mark(self.requester, "PUT", name)
+
+    async def unmark_sensitive(self, name: str) -> bool:
+        """Remove a sensitive mark, and return whether it existed. Requires kvnode."""
+        return await write_mark(self.requester, "DELETE", name)
+
+    async def sensitive_marks(self) -> tuple[str, ...]:
+        """Return the marked keys and folders that concern the token, in order."""
+        return tuple(sorted((await read_marks(self.requester)).value.names))
+
     def changes(
         self,
         prefix: str = "",
@@ -250,15 +266,17 @@ class Keys:
         limit: int = 100,
         after: str | None = None,
         consistency: Consistency = "default",
+        history: bool = False,
     ) -> Page[KeyMatch]:
         """Return up to ``limit`` keys whose name or value matches an RE2 expression. Requires kvnode.
 
-        The work for one page is limited, so it can be empty. Continue until ``next_after`` is None.
+        The work for one page is limited, so it can be empty. Continue until ``next_after`` is None. With
+        ``history``, search the earlier values instead, oldest first.
         """
         from kvnode.client.search import parse_matches
 
         await self.requester.require_kvnode("searching")
-        path = kv_path(prefix, "/search/")
+        path = kv_path(prefix, "/history/" if history else "/search/")
         query = make_query(
             consistency,
             pattern=pattern,

@@ -61,6 +61,10 @@ def is_foreign_error(url: URL, reply: Reply) -> bool:
         return status not in _SERVER_REJECTIONS
     if is_not_found(*reply) or reason_of_response(headers, body) == Reason.UNKNOWN_ROUTE:
         return False
+    if url.path.endswith(
+        "/v1/sensitive"
+    ):  # taking a proxy's 404 for "no marks" would reveal values
+        return True
     # Consul 1.8 sends no body for an unknown route, and Vary with the message about an unknown object.
     return is_core_route(url) or (bool(body) and headers.get("Vary") != "Accept-Encoding")
 

@@ -23,9 +23,11 @@ from kvnode.client.planning.sources import (
 )
 from kvnode.client.results import KVPair, expecting, parse_object
 from kvnode.client.routes import kv_path
+from kvnode.client.sensitive import inherit_marks
 from kvnode.client.write_log import Write, read_log
 from kvnode.common.limits import text_bytes
 from kvnode.common.net.error_texts import executed_at
+from kvnode.common.sensitive import Marks
 from kvnode.errors import (
     BadPlan,
     BadRequest,
@@ -149,7 +151,13 @@ class SavedPlanWriter:
         ]
         unchanged = len(saved.equal) + len(in_place)
         skipped = {**saved.skipped, **dict.fromkeys(saved.hidden_keys(present), HIDDEN_FROM_PLAN)}
-        return Plan(changes=tuple(changes), skipped=skipped, gaps=saved.gaps, unchanged=unchanged)
+        return Plan(
+            changes=tuple(changes),
+            skipped=skipped,
+            gaps=saved.gaps,
+            unchanged=unchanged,
+            marks=Marks(frozenset(saved.marks)),
+        )
 
     async def _deleted_additions(self) -> tuple[set[str], set[str]]:
         """Return the keys to add that have existed since the plan, and those for which that is unknown.
@@ -186,6 +194,7 @@ class SavedPlanWriter:
         """Write all changes or none, and return the effect."""
         for _ in range(_ATTEMPTS):
             plan = await self.check()
+            await inherit_marks(self._requester, plan.marks)
             if not plan.changes:
                 return _effect(plan, ())
             body = _request_body(self._saved, plan, self._present, self._unreadable)

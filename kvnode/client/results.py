@@ -157,7 +157,7 @@ class Purged(int):
     moved: tuple[str, ...] = ()
     """The former and new names of moved keys, under which values were erased too."""
     still_current: tuple[str, ...] = ()
-    """The keys whose current value is one of the erased values."""
+    """The keys whose current value is or contains an erased value."""
     still_in_history: tuple[str, ...] = ()
     """The keys whose history still has one, such as copies and keys that the token may not write."""
     still_hidden: bool = False

@@ -274,6 +274,9 @@ class SyncKvnodeClient:
     roll_back = _blocking(KvnodeClient.roll_back)
     search = _blocking(KvnodeClient.search)
     purge_history = _blocking(KvnodeClient.purge_history)
+    mark_sensitive = _blocking(KvnodeClient.mark_sensitive)
+    unmark_sensitive = _blocking(KvnodeClient.unmark_sensitive)
+    sensitive_marks = _blocking(KvnodeClient.sensitive_marks)
 
     log = _blocking(KvnodeClient.log)
     source = _blocking(KvnodeClient.source)

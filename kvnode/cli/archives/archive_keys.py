@@ -12,6 +12,7 @@ from kvnode.common.gocompat.scopes import require_mergeable
 from kvnode.errors import BadArchive
 from kvnode.server.api.backup.archive import state as records
 from kvnode.server.api.backup.archive.container import open_container
+from kvnode.server.api.backup.archive.sensitive import archived_marks
 from kvnode.server.api.backup.archive.state import Fields, Reader, number, raw_bytes, text
 
 _STATE_BYTES_MAX: Final = 1 << 40
@@ -25,8 +26,12 @@ def read_source(archive: IO[bytes], prefix: str = "") -> Source:
     """
     with tempfile.TemporaryFile() as scratch:
         container = open_container(archive, scratch, _STATE_BYTES_MAX, lambda _size: None)
+        marks = archived_marks(Reader(container.state, frozenset()).header).moved(prefix, "")
+        container.state.seek(0)
         pairs = _sorted(container.state, prefix)
-    return Source(prefix=prefix, pairs={pair.key[len(prefix) :]: pair for pair in pairs})
+    return Source(
+        prefix=prefix, pairs={pair.key[len(prefix) :]: pair for pair in pairs}, marks=marks
+    )
 
 
 def stream_pairs(archive: IO[bytes], prefix: str = "") -> Iterator[KVPair]:

@@ -33,7 +33,7 @@ def changes(
         typer.Option(
             "--kind",
             help="List only token, policy, role, template, auth-method, binding-rule, login, quota, "
-            "limit, maintenance, restore or member. Repeatable.",
+            "limit, sensitive, maintenance, restore or member. Repeatable.",
         ),
     ] = None,
     name: Annotated[

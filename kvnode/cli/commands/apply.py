@@ -11,7 +11,8 @@ from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.formatting import counted_keys
 from kvnode.cli.hints import warn
 from kvnode.cli.inputs import path, reason
-from kvnode.cli.keys.effects import DryRun, ShowValues, require_dry_run
+from kvnode.cli.keys.effects import DryRun, require_dry_run
+from kvnode.cli.keys.masking import NO_VALUES, ShowValues
 from kvnode.cli.keys.moments import local_time
 from kvnode.cli.keys.plans import omissions, print_omissions, print_saved, undo_of_applied
 from kvnode.cli.keys.undo_hint import command_line, common_folder
@@ -32,7 +33,7 @@ def apply(
     cluster: ClusterAccess,
     file: Annotated[str, typer.Argument(help="A plan from kvnode kv import --out.")],
     dry_run: DryRun = False,
-    show_values: ShowValues = False,
+    show_values: ShowValues = NO_VALUES,
     force: Annotated[
         bool,
         typer.Option("--force", help="Go on even if the history since the plan is incomplete."),
@@ -59,7 +60,7 @@ def apply(
                 lambda kv: SavedPlanWriter(kv.requester, saved, force=force).check()
             )
             cluster.call(lambda kv: check_quotas(kv.requester, plan, saved.prefix))
-            print_saved(saved, plan, output, values=show_values)
+            print_saved(saved, plan, output, cluster.call(lambda kv: show_values.marks(kv, plan)))
         else:
             _write(cluster, saved, output, force=force)
     except StalePlan as error:

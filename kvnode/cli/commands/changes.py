@@ -8,7 +8,7 @@ import typer
 
 from kvnode.cli.commands.kv import Key
 from kvnode.cli.connection import ClusterAccess
-from kvnode.cli.formatting import document
+from kvnode.cli.keys.masking import MASK, Masking, ShowSensitive, shown_document
 from kvnode.cli.neighbors import Force, check_neighbors
 from kvnode.cli.output import (
     Output,
@@ -37,6 +37,7 @@ def history(
     limit: Annotated[
         int, typer.Option("--limit", "-n", min=1, max=1000, help="Maximum number of revisions.")
     ] = 20,
+    show_sensitive: ShowSensitive = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Print the revisions of a key, newest first. Exits with 1 if there are none.
@@ -47,12 +48,14 @@ def history(
     Examples: kvnode kv history app/db · kvnode kv history -n 1000 -o json app/db
     """
     found = cluster.call(lambda kv: kv.history(key, limit=limit))
+    marks = cluster.call(Masking(show_sensitive=show_sensitive).read)
+    is_masked = any(each.pair and marks.covers(each.pair.key) for each in found.revisions)
     if output is Output.json:
         emit_json([
             {
                 "index": revision.index,
                 "by": revision.by,
-                "entry": document(revision.pair),
+                "entry": shown_document(revision.pair, is_masked=is_masked),
                 "time": _time(revision.time),
                 "author": revision.author or None,
                 "author_name": revision.author_name or None,
@@ -63,18 +66,18 @@ def history(
     elif found.revisions:
         headers = ("index", "by", "flags", "session", "value", "time", "author")
         if any(revision.author_name for revision in found.revisions):
-            rows = [(*_row(each), each.author_name or "-") for each in found.revisions]
+            rows = [(*_row(each, is_masked), each.author_name or "-") for each in found.revisions]
             emit_table((*headers, "name"), rows)
         else:
-            emit_table(headers, map(_row, found.revisions))
+            emit_table(headers, (_row(each, is_masked) for each in found.revisions))
         if not found.complete:
             print_message(f"older revisions exist; --limit is {limit}")
     if not found.revisions:
         fail(f"no history for {key}; the history starts at index {found.oldest_index}")
 
 
-def _row(revision: Revision) -> tuple[object, ...]:
-    flags, session, value = _columns(revision.pair)
+def _row(revision: Revision, is_masked: bool) -> tuple[object, ...]:
+    flags, session, value = _columns(revision.pair, is_masked)
     shown = "(purged)" if revision.purged else value
     time, author = _time(revision.time) or "-", revision.author or "-"
     return revision.index, revision.by or "?", flags, session, shown, time, author
@@ -97,7 +100,7 @@ def purge(
 
     The current value stays, so overwrite or delete the key first. The purge follows moves to the key's former
     and new names. Times and authors stay, and backups are not changed. Exits with 3 and names the keys that
-    still have an erased value, such as copies. Otherwise exits with 1 if there was no earlier value.
+    still contain an erased value, as a URL may. Otherwise exits with 1 if there was no earlier value.
 
     Examples: kvnode kv purge app/password · kvnode kv purge --recurse app/secrets/
     """
@@ -130,7 +133,7 @@ def purge(
 def _remaining(purged: Purged) -> Iterator[str]:
     """Describe where the erased values remain, and what to do about each."""
     for key in purged.still_current:
-        yield f"{key} still has such a value as its current one; overwrite or delete it, then purge it"
+        yield f"{key} still has such a value in its current one; overwrite or delete it, then purge it"
     for key in purged.still_in_history:
         yield f"{key} still has such a value in its history; purge it too"
     if purged.is_truncated:
@@ -160,6 +163,7 @@ def changes(
         int,
         typer.Option("--count", "-n", min=0, help="Exit after this many changes. 0 means never."),
     ] = 0,
+    show_sensitive: ShowSensitive = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Stream the changes under a prefix, in order and exactly once, until Ctrl-C.
@@ -187,11 +191,12 @@ def changes(
             print_message(f"kvnode: {error}; retrying")
 
     async def follow(client: KvnodeClient) -> None:
-        number = 0
+        number, masking = 0, Masking(show_sensitive=show_sensitive)
         feed = client.changes(prefix, since=since or None, initial=initial, on_status=report)
         async with feed:
             async for change in feed:
-                _show(change, output)
+                marks = await masking.read(client, written_at=change.index)
+                _show(change, output, is_masked=marks.covers(change.key))
                 number += 1
                 if number == count:
                     return
@@ -200,11 +205,11 @@ def changes(
     cluster.call(follow)
 
 
-def _show(change: Change, output: Output) -> None:
+def _show(change: Change, output: Output, *, is_masked: bool) -> None:
     if output is Output.json:
-        emit_line(_change_document(change))
+        emit_line(_change_document(change, is_masked))
         return
-    flags, session, value = _columns(change.new)
+    flags, session, value = _columns(change.new, is_masked)
     sign = "-" if change.new is None else "+" if change.old is None else "~"
     holder = f" held by {session}" if session != "-" else ""
     marked = f" flags {flags}" if flags not in {"0", "-"} else ""
@@ -213,21 +218,21 @@ def _show(change: Change, output: Output) -> None:
     emit_lines([f"{where} {sign} {change.key} ({change.by}){shown}{marked}{holder}"])
 
 
-def _change_document(change: Change) -> dict[str, Any]:
+def _change_document(change: Change, is_masked: bool) -> dict[str, Any]:
     return {
         "id": change.event_id,
         "index": change.index,
         "by": change.by,
         "key": change.key,
-        "new": document(change.new),
-        "old": document(change.old),
+        "new": shown_document(change.new, is_masked=is_masked),
+        "old": shown_document(change.old, is_masked=is_masked),
         "time": _time(change.time),
         "author": change.author or None,
         "author_name": change.author_name or None,
     }
 
 
-def _columns(pair: KVPair | None) -> tuple[str, str, str]:
+def _columns(pair: KVPair | None, is_masked: bool) -> tuple[str, str, str]:
     if pair is None:
         return "-", "-", "(deleted)"
-    return str(pair.flags), pair.session or "-", preview_value(pair.value)
+    return str(pair.flags), pair.session or "-", MASK if is_masked else preview_value(pair.value)

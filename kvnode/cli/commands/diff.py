@@ -7,7 +7,8 @@ import typer
 
 from kvnode.cli.archives.age_keys import IdentityFiles, IdentityOption
 from kvnode.cli.connection import ClusterAccess
-from kvnode.cli.formatting import counted_keys, document
+from kvnode.cli.formatting import counted_keys
+from kvnode.cli.keys.masking import Masking, ShowSensitive, shown_document
 from kvnode.cli.keys.moments import call_on_history, moment
 from kvnode.cli.keys.plans import diff_lines, print_changes, print_omissions
 from kvnode.cli.keys.sources import Location, OtherCredentials, read_location
@@ -15,6 +16,7 @@ from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, print
 from kvnode.cli.progress import progress
 from kvnode.cli.streams import report
 from kvnode.client import compare
+from kvnode.common.sensitive import EVERYTHING, NO_MARKS
 from kvnode.errors import KvnodeError
 
 
@@ -35,6 +37,7 @@ def diff(
     recurse: Annotated[
         bool, typer.Option("--recurse", help="Compare the names and values of two sources.")
     ] = False,
+    show_sensitive: ShowSensitive = False,
     identity: IdentityOption = None,
     *,
     other: OtherCredentials,
@@ -53,7 +56,7 @@ def diff(
     kvnode kv diff --recurse staging/ prod/ · kvnode kv diff --recurse @backup.snap#shop/ shop/
     """
     if not recurse:
-        _diff_key(cluster, key, old, new, output)
+        _diff_key(cluster, key, old, new, output, Masking(show_sensitive=show_sensitive))
         return
     first = Location.parse(key)
     second = Location("", first.prefix, None, first.prefix) if old is None else Location.parse(old)
@@ -72,14 +75,20 @@ def diff(
         raise typer.Exit(2) from error
     with progress("comparing"):
         plan = compare(replace(sources[0], prefix=""), sources[1])
-    print_changes(plan, output)
+    first_marks, second_marks = (source.marks or EVERYTHING for source in sources)
+    print_changes(plan, output, NO_MARKS if show_sensitive else first_marks | second_marks)
     print_omissions(plan, "cannot compare")
     print_message(f"{counted_keys(len(plan.changes))} different, {plan.unchanged} equal")
     raise typer.Exit(1 if plan.changes else 2 if plan.skipped or plan.incomplete_prefixes else 0)
 
 
 def _diff_key(
-    cluster: ClusterAccess, key: str, old: str | None, new: str | None, output: Output
+    cluster: ClusterAccess,
+    key: str,
+    old: str | None,
+    new: str | None,
+    output: Output,
+    masking: Masking,
 ) -> None:
     first, last = moment(old), moment(new)
     if first is None:
@@ -93,9 +102,12 @@ def _diff_key(
     if before is None and after is None:
         fail(f"{key} did not exist at either index")
     names = [f"{p.key}@{p.modify_index}" if p else "/dev/null" for p in (before, after)]
-    text = "".join(diff_lines(before, after, names))
+    marks = cluster.call(masking.read)
+    is_masked = any(pair and marks.covers(pair.key) for pair in (before, after))
+    text = "".join(diff_lines(before, after, names, is_masked=is_masked))
     if output is Output.json:
-        emit_json({"old": document(before), "new": document(after), "diff": text})
+        sides = [shown_document(pair, is_masked=is_masked) for pair in (before, after)]
+        emit_json({"old": sides[0], "new": sides[1], "diff": text})
     elif text:
         emit(text.encode())
     else:

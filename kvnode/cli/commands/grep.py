@@ -8,8 +8,11 @@ from typing import Annotated, Literal
 import typer
 
 from kvnode.cli.connection import ClusterAccess
+from kvnode.cli.keys.masking import MASK, Masking, ShowSensitive
 from kvnode.cli.output import Output, OutputOption, emit_json, emit_lines, fail, print_message
 from kvnode.client import KeyMatch, KvnodeClient
+from kvnode.client.routes import Consistency
+from kvnode.common.sensitive import NO_MARKS
 
 _PAGE_KEYS = 1000
 
@@ -31,6 +34,10 @@ def grep(
         Literal["names", "values"] | None,
         typer.Option("--only", help="Search only the names or the values."),
     ] = None,
+    history: Annotated[
+        bool, typer.Option("--history", help="Also search earlier values and deleted keys.")
+    ] = False,
+    show_sensitive: ShowSensitive = False,
     stale: Annotated[
         bool, typer.Option("--stale", help="Search the node's local data, even without a leader.")
     ] = False,
@@ -39,47 +46,61 @@ def grep(
     """Search the names and values of the keys that you may read. Exits with 1 if nothing matches.
 
     It prints KEY for a matching name, and KEY:LINE:TEXT for each matching line of a value. Keys that may
-    have further matches are named on stderr.
+    have further matches are named on stderr. An earlier value is named KEY@INDEX, for kv get --as-of INDEX.
 
-    Examples: kvnode kv grep -F db-1.internal · kvnode kv grep -l 'password|secret' shop/
+    Examples: kvnode kv grep -F db-1.internal · kvnode kv grep --history -l 'password|secret' shop/
     """
     source = re.sub(r"[\\.+*?()|[\]{}^$]", r"\\\g<0>", pattern) if fixed else pattern
     documents: list[object] = []
+    consistency: Consistency = "stale" if stale else "default"
+    masking = Masking(show_sensitive=show_sensitive or list_keys, consistency=consistency)
 
-    async def search(client: KvnodeClient) -> bool:
+    def show(match: KeyMatch, name: str, *, is_masked: bool) -> None:
+        if output is Output.text:
+            emit_lines([name] if list_keys else _lines(match, name, is_masked=is_masked))
+        elif list_keys:
+            documents.append(name)
+        else:
+            earlier = {"earlier": name != match.key} if history else {}
+            masked = {"lines": [], "sensitive": True} if is_masked else {}
+            documents.append(asdict(match) | earlier | masked)
+
+    async def search(client: KvnodeClient, *, is_earlier: bool) -> bool:
         after, is_found = None, False
         while True:
             page = await client.search(
                 source, prefix, ignore_case=ignore_case, only=only, limit=_PAGE_KEYS, after=after,
-                consistency="stale" if stale else "default",
+                consistency=consistency, history=is_earlier,
             )  # fmt: skip
-            found = [each for each in page.items if each.name_matches or each.lines]
-            is_found |= bool(found)
-            if output is Output.json:
-                documents.extend(each.key if list_keys else asdict(each) for each in found)
-            else:
-                emit_lines([each.key for each in found] if list_keys else _lines(found))
+            marks = await masking.read(client) if page.items else NO_MARKS
             for each in page.items:
-                if not each.complete and not (list_keys and each in found):
-                    _warn(each)
+                name = f"{each.key}@{each.modify_index}" if is_earlier else each.key
+                if matches := each.name_matches or bool(each.lines):
+                    is_found = True
+                    show(each, name, is_masked=marks.covers(each.key))
+                if not each.complete and not (list_keys and matches):
+                    _warn(each, name)
             if (after := page.next_after) is None:
                 return is_found
 
-    is_found = cluster.call(search)
+    is_found = cluster.call(lambda kv: search(kv, is_earlier=False))
+    if history:
+        is_found |= cluster.call(lambda kv: search(kv, is_earlier=True))
     if output is Output.json:
         emit_json(documents)
     if not is_found:
         fail(f"no match under {prefix}" if prefix else "no match")
 
 
-def _lines(found: list[KeyMatch]) -> Iterator[str]:
-    for each in found:
-        if each.name_matches:
-            yield each.key
-        for line in each.lines:
-            yield f"{each.key}:{line.number}:{line.text}"
+def _lines(match: KeyMatch, name: str, *, is_masked: bool) -> Iterator[str]:
+    if match.name_matches:
+        yield name
+    if not is_masked:
+        yield from (f"{name}:{line.number}:{line.text}" for line in match.lines)
+    elif match.lines:
+        yield f"{name}:{MASK}"
 
 
-def _warn(found: KeyMatch) -> None:
+def _warn(found: KeyMatch, name: str) -> None:
     problem = "may have further matches" if found.lines else "is too large for this pattern"
-    print_message(f"kvnode: {found.key!r} {problem}; to search all of it, pipe kv get into grep")
+    print_message(f"kvnode: {name!r} {problem}; to search all of it, pipe kv get into grep")

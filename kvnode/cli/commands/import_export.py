@@ -16,8 +16,9 @@ from kvnode.cli.formatting import counted_keys
 from kvnode.cli.hints import collecting_hints, hint, warn
 from kvnode.cli.inputs import path
 from kvnode.cli.keys.bulk import read_all, read_as_of, write_all
-from kvnode.cli.keys.effects import DryRun, ShowValues, require_dry_run, with_effect
+from kvnode.cli.keys.effects import DryRun, require_dry_run, with_effect
 from kvnode.cli.keys.file_items import read_inputs
+from kvnode.cli.keys.masking import NO_VALUES, ShowValues
 from kvnode.cli.keys.moments import call_on_history, moment_option
 from kvnode.cli.keys.plans import (
     HIDDEN_KEYS_STAY,
@@ -64,6 +65,7 @@ from kvnode.common.formats.names import is_addressable
 from kvnode.common.formats.options import IniDialect, ReadOptions, Variables
 from kvnode.common.formats.trees import combine, list_keys
 from kvnode.common.limits import text_bytes
+from kvnode.common.sensitive import Marks
 from kvnode.errors import BadRequest, RemoteProtocolError
 
 Prune = Annotated[
@@ -257,7 +259,7 @@ def import_(
         ),
     ] = "",
     dry_run: DryRun = False,
-    show_values: ShowValues = False,
+    show_values: ShowValues = NO_VALUES,
     out: Annotated[
         str | None,
         typer.Option(
@@ -389,7 +391,7 @@ class Import:
     exclude: Sequence[str] = ()
     force: bool = False
     dry_run: bool = False
-    values: bool = False
+    values: ShowValues = NO_VALUES
     out: str = ""
 
     def store(
@@ -447,8 +449,11 @@ class Import:
         if self.out:
             self._save(plan)
         else:
-            print_dry_run(plan, self.output, values=self.values)
+            print_dry_run(plan, self.output, self._marks(plan))
         return None
+
+    def _marks(self, plan: Plan) -> Marks | None:
+        return self.cluster.call(lambda kv: self.values.marks(kv, plan))
 
     def _save(self, plan: Plan) -> None:
         try:
@@ -456,7 +461,7 @@ class Import:
         except OSError as error:
             fail(f"cannot write {self.out}: {error.strerror}", code=2)
         hint(f"to apply: {command_line('kv apply', self.out)}")
-        print_saved(saved, plan, self.output, values=self.values)
+        print_saved(saved, plan, self.output, self._marks(plan))
 
 
 def _check_pruning(names: Sequence[str], prefix: str, origin: str) -> None:

@@ -21,7 +21,8 @@ from kvnode.cli.formatting import (
 from kvnode.cli.inputs import argument_bytes
 from kvnode.cli.keys.copying import Transfer
 from kvnode.cli.keys.deletion import confirm_deletion, preview_deletion, undo_warning
-from kvnode.cli.keys.effects import DryRun, ShowValues, require_dry_run
+from kvnode.cli.keys.effects import DryRun, require_dry_run
+from kvnode.cli.keys.masking import NO_VALUES, ShowValues
 from kvnode.cli.keys.moments import call_on_history, moment_option
 from kvnode.cli.keys.plans import require_force
 from kvnode.cli.keys.tree import draw
@@ -190,7 +191,7 @@ def delete(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Print the keys without deleting them.")
     ] = False,
-    show_values: ShowValues = False,
+    show_values: ShowValues = NO_VALUES,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     force: Force = False,
     output: OutputOption = Output.text,
@@ -320,7 +321,7 @@ def copy(
     recurse: Recurse = False,
     overwrite: Overwrite = False,
     dry_run: DryRun = False,
-    show_values: ShowValues = False,
+    show_values: ShowValues = NO_VALUES,
     force: Force = False,
     output: OutputOption = Output.text,
 ) -> None:
@@ -340,7 +341,7 @@ def move(
     recurse: Recurse = False,
     overwrite: Overwrite = False,
     dry_run: DryRun = False,
-    show_values: ShowValues = False,
+    show_values: ShowValues = NO_VALUES,
     force: Force = False,
     output: OutputOption = Output.text,
 ) -> None:
@@ -358,7 +359,7 @@ def _transfer(
     output: Output,
     *,
     dry_run: bool,
-    show_values: bool,
+    show_values: ShowValues,
     force: bool,
 ) -> None:
     require_dry_run(dry_run=dry_run, show_values=show_values)

@@ -10,8 +10,9 @@ import typer
 from kvnode.cli.commands.import_export import Force, Import, Prune
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.inputs import path, reason
-from kvnode.cli.keys.effects import DryRun, ShowValues
+from kvnode.cli.keys.effects import DryRun
 from kvnode.cli.keys.file_items import folder_items
+from kvnode.cli.keys.masking import NO_VALUES, ShowValues
 from kvnode.cli.output import Output, OutputOption, fail, print_message
 from kvnode.cli.progress import progress
 from kvnode.cli.watching.key_watcher import KeyWatcher, exit_on_sigterm
@@ -34,7 +35,7 @@ def sync(
         ),
     ] = False,
     dry_run: DryRun = False,
-    show_values: ShowValues = False,
+    show_values: ShowValues = NO_VALUES,
     prune: Prune = False,
     force: Force = False,
     output: OutputOption = Output.text,

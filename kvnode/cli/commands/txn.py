@@ -15,7 +15,6 @@ from kvnode.cli.hints import hint_undo
 from kvnode.cli.inputs import open_seekable
 from kvnode.cli.keys.effects import (
     DryRun,
-    ShowValues,
     effect_of,
     new_pair,
     plan_of,
@@ -24,6 +23,7 @@ from kvnode.cli.keys.effects import (
     undo_if_many,
     with_effect,
 )
+from kvnode.cli.keys.masking import NO_VALUES, ShowValues
 from kvnode.cli.keys.plans import print_dry_run
 from kvnode.cli.keys.undo_hint import common_folder
 from kvnode.cli.lock_holders import with_holders
@@ -85,7 +85,7 @@ def txn(
     cluster: ClusterAccess,
     file: Annotated[str, typer.Argument(help="File with the operations, or - for stdin.")] = "-",
     dry_run: DryRun = False,
-    show_values: ShowValues = False,
+    show_values: ShowValues = NO_VALUES,
     force: Force = False,
     output: OutputOption = Output.text,
 ) -> None:
@@ -113,8 +113,8 @@ def txn(
                 prefix = str(operation.get("key") or "")
                 check_neighbors(cluster, prefix, stops=not force, dry_run=dry_run)
     if dry_run:
-        before, after = cluster.call(lambda kv: _predict(kv, operations))
-        print_dry_run(plan_of(before, after), output, values=show_values)
+        plan = plan_of(*cluster.call(lambda kv: _predict(kv, operations)))
+        print_dry_run(plan, output, cluster.call(lambda kv: show_values.marks(kv, plan)))
     else:
         cluster.call(lambda kv: _commit(kv, operations, output))
 

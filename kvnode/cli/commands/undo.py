@@ -10,7 +10,8 @@ import typer
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.hints import hint, warn
 from kvnode.cli.keys.deletion import confirm_deletion, undo_warning
-from kvnode.cli.keys.effects import DryRun
+from kvnode.cli.keys.effects import DryRun, require_dry_run
+from kvnode.cli.keys.masking import ShowSensitive, ShowValues
 from kvnode.cli.keys.moments import (
     FORMS,
     call_on_history,
@@ -59,6 +60,7 @@ def undo(
     skip_expired: SkipExpired = False,
     force: Force = False,
     dry_run: DryRun = False,
+    show_sensitive: ShowSensitive = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Revert writes, and keep later ones. Values, flags and TTLs are restored by a new write.
@@ -72,6 +74,7 @@ def undo(
     Examples: kvnode kv undo 4711 · kvnode kv undo --dry-run 4711..4720 shop/ ·
     kvnode kv undo 4711,4715 --on-conflict skip
     """
+    values = _shown_values(dry_run=dry_run, show_sensitive=show_sensitive)
     spans = [_span(part) for part in writes.split(",")]
     plan = call_on_history(cluster, prefix, lambda kv: kv.plan_undo(spans, prefix))
     if not (plan.changes or plan.conflicts or plan.skipped or plan.unchanged):
@@ -84,7 +87,13 @@ def undo(
     check_plan(plan, force=force, dry_run=dry_run)
     if plan.incomplete_prefixes.get(prefix) == HIDDEN:
         _suggest_prefix(cluster, plan, writes, prefix)
-    restore(cluster, plan, prefix, on_conflict, output, dry_run=dry_run)
+    restore(cluster, plan, prefix, on_conflict, output, dry_run=dry_run, values=values)
+
+
+def _shown_values(*, dry_run: bool, show_sensitive: bool) -> ShowValues:
+    """Return the values that a preview shows, or exit with 2 if the user expects one in vain."""
+    require_dry_run(dry_run=dry_run, show_values=ShowValues(sensitive=show_sensitive))
+    return ShowValues(plain=True, sensitive=show_sensitive)
 
 
 def _with_choices(plan: Plan, choice: Choice, *, skip_expired: bool) -> Plan:
@@ -132,6 +141,7 @@ def rollback(
     force: Force = False,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     dry_run: DryRun = False,
+    show_sensitive: ShowSensitive = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Restore the value, flags and TTL that a key had earlier, or delete the key if it did not exist then.
@@ -144,6 +154,7 @@ def rollback(
     Examples: kvnode kv rollback app/db 4711 · kvnode kv rollback --recurse --dry-run shop/ 1h ·
     kvnode kv rollback --recurse --exclude jobs/ shop/ '2026-03-09 14:30'
     """
+    values = _shown_values(dry_run=dry_run, show_sensitive=show_sensitive)
     if recurse:
         plan = call_on_history(
             cluster, key, lambda kv: kv.plan_roll_back(key, when, exclude=exclude or ())
@@ -152,7 +163,7 @@ def rollback(
         _print_time_of(cluster, when, key)
         check_plan(plan, force=force, dry_run=dry_run)
         _confirm_if_emptied(cluster, plan, key, may_ask=not (yes or dry_run))
-        restore(cluster, plan, key, on_conflict, output, dry_run=dry_run)
+        restore(cluster, plan, key, on_conflict, output, dry_run=dry_run, values=values)
         return
     if on_conflict is not Choice.fail:
         fail("--on-conflict requires --recurse", code=2)
@@ -168,10 +179,8 @@ def rollback(
     if not is_unchanged and (reason := lock_reason(Difference(key, now, then))):
         warn(f"{key}: {reason}")
     if dry_run:
-        print_changes(
-            Plan(unchanged=1) if is_unchanged else Plan(changes=(Difference(key, now, then),)),
-            output,
-        )
+        plan = Plan(unchanged=1) if is_unchanged else Plan(changes=(Difference(key, now, then),))
+        print_changes(plan, output, cluster.call(lambda kv: values.marks(kv, plan)))
     elif is_unchanged:
         state = "is as it was" if now else "does not exist, and did not"
         finish(

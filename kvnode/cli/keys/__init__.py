@@ -4,5 +4,6 @@
   change, and ``undo_hint`` builds the command that undoes it. ``missing_slash`` checks its prefix.
 - ``sources`` and ``file_items`` read the sets of keys that commands compare, and ``moments`` parses indexes
   and times.
+- ``masking`` keeps sensitive values out of what is displayed.
 - ``plans`` prints and applies the differences, ``line_diff`` compares values, and ``tree`` draws keys.
 """

@@ -14,6 +14,7 @@ from kvnode.cli.keys.effects import (
     undo_if_many,
     with_effect,
 )
+from kvnode.cli.keys.masking import ShowValues
 from kvnode.cli.keys.plans import print_dry_run
 from kvnode.cli.keys.undo_hint import common_folder
 from kvnode.cli.lock_holders import with_holders
@@ -22,6 +23,7 @@ from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.origin import number_in
 from kvnode.client.planning.planner import transfer_doubts
 from kvnode.client.routes import kv_path, make_query
+from kvnode.common.sensitive import Marks
 from kvnode.errors import BadRequest, KvnodeError, Reason
 
 COPY_KEYS_DEFAULT: Final = 5000
@@ -38,7 +40,7 @@ class Transfer(NamedTuple):
     overwrite: bool
 
     async def run(
-        self, kv: KvnodeClient, output: Output, *, dry_run: bool, show_values: bool
+        self, kv: KvnodeClient, output: Output, *, dry_run: bool, show_values: ShowValues
     ) -> None:
         """Apply or preview the transfer, with a hint if a folder is given in place of a key."""
         try:
@@ -85,7 +87,7 @@ class Transfer(NamedTuple):
         undo = undo_if_many(reply, logged, scope)
         finish(output, with_effect(done, effect), keys=count, **counts, undo=undo)
 
-    async def _preview(self, kv: KvnodeClient, output: Output, *, show_values: bool) -> None:
+    async def _preview(self, kv: KvnodeClient, output: Output, *, show_values: ShowValues) -> None:
         """Print the changes. Raise ``BadRequest`` if the present keys would make the write fail."""
         await kv.requester.require_kvnode("an atomic copy or move")
         if self.source in ("", self.target):
@@ -106,7 +108,13 @@ class Transfer(NamedTuple):
         existing = min(copies.keys() & targets.keys() - removed.keys(), default=None)
         if existing and not self.overwrite:
             raise BadRequest(f"this would fail: the key {existing} exists; --overwrite replaces it")
-        print_dry_run(plan_of(sources | targets, removed | copies), output, values=show_values)
+        plan = plan_of(sources | targets, removed | copies)
+        if marks := await show_values.marks(kv, plan):
+            inherited = (
+                copy for key, copy in zip(sources, copies, strict=True) if marks.covers(key)
+            )
+            marks |= Marks(frozenset(inherited))
+        print_dry_run(plan, output, marks)
         if len(copies) > COPY_KEYS_DEFAULT:
             print_message(
                 f"kvnode: warning: by default, the limit is {COPY_KEYS_DEFAULT} keys (copy_keys_max)"

@@ -10,6 +10,7 @@ from kvnode.cli.hints import (
 )
 from kvnode.cli.keys.bulk import read_all
 from kvnode.cli.keys.effects import index_of, plan_of
+from kvnode.cli.keys.masking import ShowValues
 from kvnode.cli.keys.plans import print_changes
 from kvnode.cli.output import Output, ask, emit_json, emit_lines, fail, print_message
 from kvnode.client import KvnodeClient
@@ -91,7 +92,7 @@ async def count_keys(kv: KvnodeClient, prefix: str) -> int | None:
 
 
 async def preview_deletion(
-    kv: KvnodeClient, key: str, output: Output, *, recurse: bool, show_values: bool
+    kv: KvnodeClient, key: str, output: Output, *, recurse: bool, show_values: ShowValues
 ) -> None:
     """Print the keys that a deletion would remove."""
     keys = await matching_keys(kv, key, recurse=recurse)
@@ -100,7 +101,8 @@ async def preview_deletion(
         is_single = not recurse and readable == key
         found = [await kv.get(key)] if is_single else await read_all(kv, readable, "default")
         before = {pair.key: pair for pair in found if pair}
-        print_changes(plan_of(before, dict.fromkeys(keys)), output)
+        plan = plan_of(before, dict.fromkeys(keys))
+        print_changes(plan, output, await show_values.marks(kv, plan))
     elif output is Output.json:
         emit_json({"remove": keys, **hint_fields()})
     else:

@@ -10,6 +10,7 @@ import typer
 
 from kvnode.cli.concurrency import map_concurrently
 from kvnode.cli.formatting import NOTHING_CHANGED
+from kvnode.cli.keys.masking import ShowValues
 from kvnode.cli.keys.undo_hint import common_folder, undo_of, undoable
 from kvnode.cli.output import fail
 from kvnode.cli.progress import progress
@@ -25,9 +26,6 @@ _LOOKUP_S: Final = 3.0
 """How long a command that has failed, or was interrupted, waits for the history."""
 
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the changes without making them.")]
-ShowValues = Annotated[
-    bool, typer.Option("--show-values", help="With --dry-run, also print the values.")
-]
 
 
 class Effect(NamedTuple):
@@ -93,10 +91,10 @@ def with_effect(done: str, effect: Effect | None) -> str:
     return f"{done}: {', '.join(counts) or NOTHING_CHANGED}"
 
 
-def require_dry_run(*, dry_run: bool, show_values: bool) -> None:
+def require_dry_run(*, dry_run: bool, show_values: ShowValues) -> None:
     """Exit with 2 if ``--show-values`` is given alone, because the user then expects a preview."""
     if show_values and not dry_run:
-        fail("--show-values requires --dry-run", code=2)
+        fail(f"--show-{'values' if show_values.plain else 'sensitive'} requires --dry-run", code=2)
 
 
 def new_pair(key: str, value: bytes, flags: int, ttl: str = "") -> KVPair:

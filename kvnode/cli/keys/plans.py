@@ -9,10 +9,11 @@ from typing import Annotated, Any, Final
 import typer
 
 from kvnode.cli.connection import ClusterAccess
-from kvnode.cli.formatting import NOTHING_CHANGED, counted_keys, document
+from kvnode.cli.formatting import NOTHING_CHANGED, counted_keys
 from kvnode.cli.hints import hint, hint_fields, hint_undo, warn
 from kvnode.cli.keys.effects import undoable_writes
 from kvnode.cli.keys.line_diff import unified_lines
+from kvnode.cli.keys.masking import ShowValues, shown_document
 from kvnode.cli.keys.undo_hint import print_undo_hint, undo_command, undo_of
 from kvnode.cli.output import Output, emit_json, emit_lines, fail, print_message
 from kvnode.cli.progress import progress
@@ -21,6 +22,7 @@ from kvnode.client import Applied, KVPair, Plan
 from kvnode.client.differences import CHANGED_AGAIN, EXPIRED, OnConflict
 from kvnode.client.planning.prefixes import describe_neighbor
 from kvnode.client.planning.saved import SavedPlan
+from kvnode.common.sensitive import Marks
 from kvnode.errors import Conflict
 
 INCOMPLETE: Final = 3
@@ -47,12 +49,17 @@ ChoiceOption = Annotated[
 ]
 
 
-def diff_lines(before: KVPair | None, after: KVPair | None, names: list[str]) -> Iterator[str]:
+def diff_lines(
+    before: KVPair | None, after: KVPair | None, names: list[str], *, is_masked: bool
+) -> Iterator[str]:
     """Yield a unified diff. Control characters are escaped, so that a value cannot drive the terminal."""
     names = [_escaped(name) for name in names]
     old, new = (pair.value if pair else b"" for pair in (before, after))
     if before and after and before.flags != after.flags:
         yield f"flags: {before.flags} -> {after.flags}\n"
+    if is_masked and (old != new or before is None or after is None):
+        yield "(sensitive value changed)\n" if before and after else "(sensitive value)\n"
+        return
     if old == new:
         if before is None or after is None:
             yield f"--- {names[0]}\n+++ {names[1]}\n"
@@ -74,13 +81,13 @@ def _escaped(line: str) -> str:
     return "".join(c if c.isprintable() or c == "\t" else repr(c)[1:-1] for c in line)
 
 
-def _details(old: KVPair | None, new: KVPair | None) -> Iterator[str]:
+def _details(old: KVPair | None, new: KVPair | None, *, is_masked: bool) -> Iterator[str]:
     """Yield the lines that show how the flags, the TTL and the value of a key differ."""
     for name in ("flags", "ttl"):
         before, after = (getattr(pair, name, None) or "none" for pair in (old, new))
         if before != after and new is not None:
             yield f"{name}: {before} -> {after}\n"
-    lines = list(diff_lines(old, new, ["old", "new"]))
+    lines = list(diff_lines(old, new, ["old", "new"], is_masked=is_masked))
     lines = lines[bool(old and new and old.flags != new.flags) :]
     lines = lines[2:] if lines[:1] == ["--- old\n"] else lines
     is_short = sum(line.startswith("@@") for line in lines) == 1
@@ -92,22 +99,23 @@ def _signs(plan: Plan) -> dict[str, str]:
     return signs | {each.key: "!" for each in plan.conflicts}
 
 
-def _change_lines(plan: Plan, *, values: bool) -> Iterator[str]:
+def _change_lines(plan: Plan, marks: Marks | None) -> Iterator[str]:
     signs = _signs(plan)
     for key, old, new in sorted(plan.changes + plan.conflicts):
         yield f"{signs[key]} {key}"
-        if values:
-            yield from ("    " + line.removesuffix("\n") for line in _details(old, new))
+        if marks is not None:
+            details = _details(old, new, is_masked=marks.covers(key))
+            yield from ("    " + line.removesuffix("\n") for line in details)
 
 
-def print_changes(plan: Plan, output: Output, /, *, values: bool = True, **facts: object) -> None:
+def print_changes(plan: Plan, output: Output, marks: Marks | None, /, **facts: object) -> None:
     """Print the keys that a plan adds (+), changes (~) and removes (-), and its conflicts (!).
 
-    ``facts`` are further fields for JSON.
+    Values are masked by ``marks``, and omitted if that is None. ``facts`` are further fields for JSON.
     """
     if output is Output.text:
         with progress("comparing"):
-            lines = list(_change_lines(plan, values=values))
+            lines = list(_change_lines(plan, marks))
         emit_lines(lines)
         return
     signs, changes = _signs(plan), sorted(plan.changes + plan.conflicts)
@@ -118,23 +126,28 @@ def print_changes(plan: Plan, output: Output, /, *, values: bool = True, **facts
         name: [key for key in signs if signs[key] == sign] for name, sign in groups.items()
     }
     result["same"] = plan.unchanged
-    if values:
+    if marks is not None:
         result["values"] = {
-            key: {"old": document(old), "new": document(new)} for key, old, new in changes
+            key: {
+                "old": shown_document(old, is_masked=marks.covers(key)),
+                "new": shown_document(new, is_masked=marks.covers(key)),
+            }
+            for key, old, new in changes
         }
     hazards = {
         "expired": plan.expired,
         "neighbors": plan.neighbors,
         "split_moves": plan.split_moves,
         "doubts": plan.doubts,
+        "marks": sorted(plan.marks.names - {""}),
     }
     result |= omissions(plan) | {name: items for name, items in hazards.items() if items}
     emit_json(result | facts | hint_fields())
 
 
-def print_dry_run(plan: Plan, output: Output, *, values: bool) -> None:
+def print_dry_run(plan: Plan, output: Output, marks: Marks | None) -> None:
     """Print the changes of a plan, and on stderr their numbers."""
-    print_changes(plan, output, values=values)
+    print_changes(plan, output, marks)
     print_omissions(plan, "would skip")
     if output is Output.text:
         print_message(_summary(plan))
@@ -149,12 +162,12 @@ def _summary(plan: Plan) -> str:
     )
 
 
-def print_saved(saved: SavedPlan, plan: Plan, output: Output, *, values: bool) -> None:
+def print_saved(saved: SavedPlan, plan: Plan, output: Output, marks: Marks | None) -> None:
     """Print a saved plan for its reviewer. Everything is on stdout, which a CI job posts."""
     if output is Output.json:
         names = ("cluster", "prefix", "prune", "excluded", "unmatched")
         scope = {name: getattr(saved, name) for name in names}
-        print_changes(plan, output, values=values, plan=saved.id, **scope)
+        print_changes(plan, output, marks, plan=saved.id, **scope)
         return
     target = f"{saved.prefix or 'all keys'} in the cluster {saved.cluster}"
     title = f"# plan {saved.id} for {target}{', with pruning' * saved.prune}"
@@ -162,12 +175,13 @@ def print_saved(saved: SavedPlan, plan: Plan, output: Output, *, values: bool) -
         f"excluded {name}{', which matches no key' * (name in saved.unmatched)}"
         for name in saved.excluded
     ]
+    notes += [f"marks {name} as sensitive" for name in saved.marks if name]
     notes += [HIDDEN_KEYS_STAY] * saved.is_filtered
     notes += [f"would skip {key}: {why}" for key, why in sorted(plan.skipped.items())]
     notes += [f"incomplete under {key or 'the root'}: {why}" for key, why in plan.gaps.items()]
     footer = [f"# {note}" for note in [*notes, _summary(plan)]]
     # The text is saved and shown later, so control characters are escaped in a pipe too.
-    emit_lines(map(_escaped, [title, *_change_lines(plan, values=values), *footer]))
+    emit_lines(map(_escaped, [title, *_change_lines(plan, marks), *footer]))
 
 
 def omissions(outcome: Plan | Applied) -> dict[str, Any]:
@@ -300,11 +314,12 @@ def restore(
     output: Output,
     *,
     dry_run: bool,
+    values: ShowValues,
 ) -> None:
     """Apply or print the plan of an undo or a rollback. Exit with 3 if anything was left out."""
     _warn_of_scope(plan)
     if dry_run:
-        print_changes(plan, output)
+        print_changes(plan, output, cluster.call(lambda kv: values.marks(kv, plan)))
         print_omissions(plan, "would skip")
         _print_revived(plan.expired, "would revive")
         deleted = sum(change.new is None for change in plan.changes)

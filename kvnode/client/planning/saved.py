@@ -70,6 +70,8 @@ class SavedPlan:
     """The names in ``excluded`` that selected no key."""
     is_filtered: bool = False
     """Whether the plan prunes, and ACLs may have hidden keys from it."""
+    marks: list[str] = field(default_factory=list)
+    """The sensitive marks that the target inherits."""
 
     @classmethod
     def of(cls, plan: Plan, basis: Basis, cluster: str) -> SavedPlan:
@@ -101,6 +103,7 @@ class SavedPlan:
             salt=secrets.token_hex(16),
             unmatched=list(basis.exclusions.unmatched),
             is_filtered=basis.is_filtered and basis.prune,
+            marks=sorted(plan.marks.names),
         )
 
     @classmethod
@@ -121,7 +124,7 @@ class SavedPlan:
     def _validate(self) -> None:
         """Raise one of the errors that ``read`` translates unless every field has its type and range."""
         changes = self.changes.values()
-        texts = [self.cluster, self.prefix, self.salt, *self.excluded, *self.unmatched]
+        texts = [self.cluster, self.prefix, self.salt, *self.excluded, *self.unmatched, *self.marks]
         texts += [each.digest for each in changes]
         for mapping in (self.equal, self.skipped, self.gaps):
             texts += mapping.values()
@@ -131,9 +134,14 @@ class SavedPlan:
         if not (
             all(isinstance(text, str) for text in texts)
             and all(type(number) is int and 0 <= number < 2**64 for number in numbers)
-            and all(isinstance(names, list) for names in (self.excluded, self.unmatched))
+            and all(
+                isinstance(names, list) for names in (self.excluded, self.unmatched, self.marks)
+            )
             and all(isinstance(flag, bool) for flag in (self.prune, self.is_filtered))
-            and all(key.startswith(self.prefix) for key in (*self.changes, *self.equal))
+            and all(
+                key.startswith(self.prefix)
+                for key in (*self.changes, *self.equal, *filter(None, self.marks))
+            )
         ):
             raise ValueError("a field has the wrong type or range")
 
@@ -158,7 +166,7 @@ class SavedPlan:
 
     def _body(self) -> bytes:
         # A file of 0.10.0 lacks these fields, and must keep its ID.
-        later = ("unmatched", "is_filtered")
+        later = ("unmatched", "is_filtered", "marks")
         fields = {name: value for name, value in asdict(self).items() if value or name not in later}
         return json.dumps(fields, separators=(",", ":")).encode() + b"\n"
 

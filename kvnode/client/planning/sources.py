@@ -11,7 +11,8 @@ from kvnode.client.network.requester import Requester
 from kvnode.client.origin import number_in
 from kvnode.client.results import KVPair, expecting, parse_pair, parse_pairs
 from kvnode.client.routes import kv_path, make_query, next_after
-from kvnode.errors import BadRequest, Reason
+from kvnode.client.sensitive import read_marks
+from kvnode.errors import BadRequest, KvnodeError, Reason
 
 HIDDEN: Final = "ACLs may hide keys from the token"
 RENAMED: Final = "its name may not be valid UTF-8"
@@ -83,6 +84,10 @@ async def read_source(requester: Requester, prefix: str, as_of: Moment | None) -
     source = await (
         read_present(requester, prefix) if as_of is None else read_past(requester, prefix, as_of)
     )
+    try:
+        source = replace(source, marks=(await read_marks(requester)).value.moved(prefix, ""))
+    except KvnodeError:
+        source = replace(source, marks=None)
     if await sees_all(requester, prefix):
         return source
     return replace(source, gaps={**source.incomplete_prefixes, "": HIDDEN})

@@ -161,7 +161,7 @@ def test_purge_follows_a_move_and_names_the_keys_that_keep_the_value(run: Run) -
     assert purged.exit_code == 3
     assert purged.stderr.splitlines() == [
         "purged 2 earlier values of renamed/pw, also under the moved names former/pw; current values stay",
-        "spare still has such a value as its current one; overwrite or delete it, then purge it",
+        "spare still has such a value in its current one; overwrite or delete it, then purge it",
     ]
     assert "swordfish" not in run("kv", "history", "former/pw").stdout
     run("kv", "delete", "spare")

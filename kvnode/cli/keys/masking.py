@@ -1,0 +1,76 @@
+"""Keeps sensitive values out of what commands display. Commands that deliver values do not use it."""
+
+from dataclasses import dataclass
+from typing import Annotated, Any, Final
+
+import typer
+
+from kvnode.cli.formatting import document
+from kvnode.cli.hints import warn
+from kvnode.client import KvnodeClient, KVPair, Plan
+from kvnode.client.routes import Consistency
+from kvnode.client.sensitive import read_marks
+from kvnode.common.sensitive import EVERYTHING, NO_MARKS, Marks
+from kvnode.errors import KvnodeError
+
+MASK: Final = "(sensitive)"
+ShowSensitive = Annotated[
+    bool, typer.Option("--show-sensitive", help="Also print the values of sensitive keys.")
+]
+
+
+class Masking:
+    """Determines the keys whose values one command must not display."""
+
+    def __init__(self, *, show_sensitive: bool, consistency: Consistency = "default") -> None:
+        self._show_sensitive = show_sensitive
+        self._consistency = consistency
+        self._marks = NO_MARKS
+        self._index = 0
+
+    async def read(self, kv: KvnodeClient, *, written_at: int = 0) -> Marks:
+        """Return the marks for values that were read before this call. If that fails, they cover all keys.
+
+        Marks that are known to be as new as the index ``written_at`` are not read again.
+        """
+        if self._show_sensitive or 0 < written_at <= self._index:
+            return self._marks
+        try:
+            answer = await read_marks(kv.requester, self._consistency)
+            self._marks, self._index = answer.value, answer.index
+        except KvnodeError as error:
+            if self._marks is not EVERYTHING:
+                warn(f"all values are masked, because the sensitive marks cannot be read: {error}")
+            self._marks = EVERYTHING
+        return self._marks
+
+
+@dataclass(frozen=True, slots=True)
+class ShowValues:
+    """The options that add values to the display of a plan. It is true if one of them is given."""
+
+    plain: Annotated[
+        bool, typer.Option("--show-values", help="With --dry-run, also print the values.")
+    ] = False
+    sensitive: ShowSensitive = False
+
+    def __bool__(self) -> bool:
+        return self.plain or self.sensitive
+
+    async def marks(self, kv: KvnodeClient, plan: Plan) -> Marks | None:
+        """Return the marks that mask a plan's values, or None if it is shown without any."""
+        if self.sensitive:
+            return NO_MARKS
+        return await Masking(show_sensitive=False).read(kv) | plan.marks if self.plain else None
+
+
+NO_VALUES: Final = ShowValues()
+
+
+def shown_document(pair: KVPair | None, *, is_masked: bool) -> Any:
+    """Return the JSON form of a pair. A masked one has no value fields, so none can be written back."""
+    fields = document(pair)
+    if fields and is_masked:
+        del fields["value"], fields["value_base64"]
+        fields["sensitive"] = True
+    return fields

@@ -1,0 +1,169 @@
+"""Sensitive values in the output of the commands, against a running node."""
+
+import json
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner, Result
+
+from kvnode.cli.app import app
+from tests.cli.shared_nodes import Run
+from tests.support.processes import Agent
+
+SECRETS = ("swordfish", "c3dvcmRmaXNo")
+"""The start of every secret, and its base64."""
+
+
+@pytest.fixture
+def kv(run: Run) -> Iterator[Run]:
+    """Run a ``kv`` command line, with a marked ``s/pw`` and an unmarked ``s/pwd`` that have changed once."""
+
+    def kv(line: str, code: int = 0, stdin: str = "") -> str:
+        done = run("kv", *shlex.split(line), stdin=stdin)
+        assert done.exit_code == code, (line, done.output, done.exception)
+        return done.output
+
+    kv("sensitive add s/pw")
+    for number in "12":
+        kv(f"put s/pw swordfish{number}")
+        kv(f"put s/pwd plainfish{number}")
+    yield kv
+    for name in kv("sensitive list").splitlines():
+        kv(f"sensitive remove {name}")
+
+
+def is_masked(text: str) -> bool:
+    return "sensitive" in text and not any(secret in text for secret in SECRETS)
+
+
+@pytest.mark.parametrize("output", ["text", "json"])
+@pytest.mark.parametrize(
+    ("line", "code"),
+    [
+        ("history s/pw", 0),
+        ("changes s/ --initial -n 2", 0),
+        ("grep -i 'SWORDFIS.|plain' s/ --history", 0),
+        ("diff s/pw", 0),
+        ("diff --recurse s/ t/", 1),
+        ("diff --recurse t/ s/", 1),
+        ("import --prefix s/ --dry-run --show-values pw=swordfish3 pwd=plain3", 0),
+        ("import --from s/ --prefix t/ --dry-run --show-values", 0),
+        ("cp --recurse s/ t/ --dry-run --show-values", 0),
+        ("mv s/pw t --dry-run --show-values", 0),
+        ("delete --recurse s/ --dry-run --show-values", 0),
+        ("undo {index} s/pw --dry-run", 0),
+        ("rollback s/pw {before} --dry-run", 0),
+        ("rollback --recurse s/ {before} --dry-run", 0),
+        ("txn --dry-run --show-values", 0),
+    ],
+)
+def test_value_is_displayed_only_on_request(kv: Run, line: str, code: int, output: str) -> None:
+    index = json.loads(kv("get s/pw -o json"))["modify_index"]
+    line, stdin = line.format(index=index, before=index - 1), "delete-tree s/"
+    masked = kv(f"{line} -o {output}", code, stdin)
+    assert is_masked(masked), masked
+    assert ("plain" in masked) == ("s/pw" not in line)
+    assert "swordfish" in kv(f"{line} -o {output} --show-sensitive", code, stdin)
+
+
+def test_reads_deliver_the_value_and_masked_json_has_none(kv: Run) -> None:
+    assert kv("get s/pw") == "swordfish2"
+    assert SECRETS[1] in kv("export s/")
+    entry = json.loads(kv("history s/pw -o json"))[0]["entry"]
+    assert entry["sensitive"]
+    assert entry.keys().isdisjoint({"value", "value_base64"})
+
+
+def test_moved_and_deleted_keys_stay_masked(kv: Run) -> None:
+    kv("mv s/pw s/moved")
+    kv("delete s/moved")
+    assert is_masked(kv("history s/pw"))
+    assert is_masked(kv("history s/moved"))
+    kv("sensitive remove s/moved")
+    assert "swordfish2" in kv("history s/moved")
+
+
+def test_mark_that_would_have_no_effect_is_an_error(kv: Run) -> None:
+    assert "not a pattern" in kv("sensitive add 's/*'", 1)
+    assert "the mark is on s/pw" in kv("sensitive remove s/pw/", 1)
+    assert "nothing changed" in kv("sensitive remove s/pwd")
+    kv("put s/* x")
+    kv("sensitive add 's/*'")
+
+
+def test_grep_finds_earlier_values_and_purge_finds_the_url(kv: Run) -> None:
+    kv("put s/leak hunter22")
+    kv("put s/url pg://app:hunter22@db")
+    kv("delete s/leak")
+    assert kv("grep -l hunter22 s/") == "s/url\n"
+    current, earlier = kv("grep -l --history hunter22 s/").split()
+    key, _, index = earlier.partition("@")
+    assert (current, kv(f"get {key} --as-of {index}")) == ("s/url", "hunter22")
+    assert "s/url still has such a value" in kv("purge s/leak", 3)
+    kv("delete s/url")
+    kv("purge s/url")
+    kv("grep --history hunter22 s/", 1)
+
+
+def test_show_sensitive_alone_does_not_write(kv: Run) -> None:
+    for line in ("delete s/pw", "rollback s/pw 1", "import s/pw=x"):
+        assert "requires --dry-run" in kv(f"{line} --show-sensitive", 2)
+
+
+def test_saved_promotion_is_masked_and_marks_the_target(kv: Run, tmp_path: Path) -> None:
+    plan = tmp_path / "plan"
+    kv("sensitive add s/own")
+    review = kv(f"import --from s/ --prefix t/ --exclude own --show-values --out {plan}")
+    assert "# marks t/pw as sensitive" in review
+    assert is_masked(review)
+    assert is_masked(kv(f"apply {plan} --dry-run --show-values"))
+    assert "t/" not in kv("sensitive list")
+    kv(f"apply {plan}")
+    assert (kv("get t/pw"), kv("sensitive list")) == ("swordfish2", "s/own\ns/pw\nt/pw\n")
+
+
+def test_archive_carries_its_marks(kv: Run, run: Run, tmp_path: Path) -> None:
+    archive = tmp_path / "a.snap"
+    assert run("snapshot", "save", str(archive)).exit_code == 0
+    kv("sensitive remove s/pw")
+    assert is_masked(kv(f"diff --recurse @{archive}#s/ t/", 1))
+    kv(f"import --from @{archive}#s/ --prefix t/")
+    assert kv("sensitive list") == "t/pw\n"
+
+
+def test_other_cluster_is_marked_before_it_has_the_values(
+    kv: Run, admin: Run, cluster_of_one: str
+) -> None:
+    kv("sensitive add s/")
+    admin(f"kv import --from {cluster_of_one}#s/ --prefix promoted/")
+    [change] = json.loads(admin("changes --kind sensitive --name promoted/ -o json").stdout)[
+        "changes"
+    ]
+    [revision] = json.loads(admin("kv history promoted/pwd -o json").stdout)
+    assert revision["entry"]["sensitive"]
+    assert change["index"] < revision["index"]
+    admin("kv sensitive remove promoted/")
+    admin("kv delete --recurse promoted/")
+
+
+def test_everything_is_masked_if_the_marks_cannot_be_read(tmp_path: Path) -> None:
+    flags = ("--dev", "--http-port=0", "--peer-port=0", "--http-block-endpoints=/v1/sensitive")
+    with Agent(*flags, cwd=tmp_path) as node:
+        env = {"KVNODE_HTTP_ADDR": node.ready()}
+
+        def kv(line: str) -> Result:
+            return CliRunner().invoke(app, ["kv", *line.split()], env=env)
+
+        kv("put s/pw swordfish")
+        assert "all values are masked" in kv("history s/pw").stderr
+        for line in (
+            "history s/pw",
+            "diff --recurse s/ t/",
+            "import --from s/ --prefix t/ --dry-run --show-values",
+        ):
+            assert is_masked(kv(line).stdout), line
+        assert "marks of the source cannot be read" in kv("import --from s/ --prefix t/").stderr
+        assert kv("get t/pw").exit_code == 1
+        assert kv("import --from s/ --prefix t/ --force").exit_code == 0
