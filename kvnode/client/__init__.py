@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from kvnode.client.catalog_results import SessionInfo as SessionInfo
     from kvnode.client.client import KvnodeClient as KvnodeClient
     from kvnode.client.differences import Difference as Difference
+    from kvnode.client.differences import Drift as Drift
     from kvnode.client.differences import Move as Move
     from kvnode.client.differences import Plan as Plan
     from kvnode.client.differences import Source as Source
@@ -103,7 +104,7 @@ _MODULES = {
     "applying": "Applied",
     "catalog_results": "CatalogNode HealthCheck ServiceInstance SessionInfo",
     "client": "KvnodeClient",
-    "differences": "Difference Move Plan Source compare",
+    "differences": "Difference Drift Move Plan Source compare",
     "feed": "ChangeFeed",
     "handles": "LiveConfigHandle LockHandle ServiceHandle SessionHandle",
     "holding": "Lock Session",

@@ -8,7 +8,7 @@ import json
 from base64 import b64encode
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -25,6 +25,7 @@ from kvnode.client.differences import (
 from kvnode.client.network.optional_routes import read_optional
 from kvnode.client.network.requester import Requester
 from kvnode.client.origin import number_in
+from kvnode.client.planning.drift import record_apply
 from kvnode.client.planning.sources import read_key
 from kvnode.client.results import parse_boolean, parse_results
 from kvnode.client.routes import Reply, kv_path, make_query
@@ -51,6 +52,8 @@ class Applied:
     """See ``Plan``."""
     indexes: tuple[int, ...]
     """The index of each write, for ``plan_undo``. Consul reports none."""
+    warning: str = ""
+    """Why the cluster has not recorded the apply for the detection of drift, or empty."""
 
     @property
     def incomplete_prefixes(self) -> Mapping[str, str]:
@@ -110,6 +113,8 @@ class PlanWriter:
         self._effects = Counter(unchanged=plan.unchanged)
         self._rereads = Counter[str]()
         self._indexes: list[int] = []
+        self._written: dict[str, int] = {}
+        """The ModifyIndex of each key that is as planned now, or 0 if it was deleted."""
 
     async def run(self) -> Applied:
         """Write all changes, and return the effect."""
@@ -134,7 +139,21 @@ class PlanWriter:
                 self._count(group, reply)
                 if is_split:
                     await self._report()
-        return self._applied()
+        return replace(self._applied(), warning=await self._record())
+
+    async def _record(self) -> str:
+        """Record a pruning import as an apply, because it defines its whole folder."""
+        basis, gaps = self._plan.basis, tuple(self._plan.gaps)
+        if not (basis and basis.prune and basis.index):
+            return ""
+
+        def is_pruned(key: str) -> bool:
+            return not (
+                key in self._skipped or key.startswith(gaps) or basis.exclusions.covers(key)
+            )
+
+        indexes = {pair.key: pair.modify_index for pair in basis.equal} | self._written
+        return await record_apply(self._requester, basis.prefix, indexes, is_pruned)
 
     def _next_group(self) -> list[Difference]:
         """Return the changes at the head of the queue that fit one request."""
@@ -230,6 +249,7 @@ class PlanWriter:
         change = change._replace(old=await read_key(self._requester, key))
         if is_same(change.old, new):
             self._effects["unchanged"] += 1
+            self._written[key] = change.old.modify_index if change.old else 0
         elif reason := lock_reason(change):
             self._skipped[key] = reason
         else:
@@ -237,10 +257,12 @@ class PlanWriter:
         return None
 
     def _count(self, group: Sequence[Difference], reply: Reply) -> None:
-        for _, old, new in group:
+        index = number_in(reply.headers, "X-Kvnode-Index")
+        for key, old, new in group:
             self._pending.popleft()
+            self._written[key] = index if new else 0
             self._effects["deleted" if new is None else "changed" if old else "created"] += 1
-        if index := number_in(reply.headers, "X-Kvnode-Index"):
+        if index:
             self._indexes.append(index)
 
     def _applied(self) -> Applied:

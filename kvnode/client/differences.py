@@ -4,6 +4,7 @@ import os
 import shlex
 from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, field, replace
+from datetime import datetime
 from typing import Final, Literal, NamedTuple
 
 from kvnode.client.exclusions import Exclusions, is_within
@@ -144,6 +145,19 @@ class Move:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Drift:
+    """A change outside the last apply, which a plan would revert."""
+
+    key: str
+    change: Literal["added", "changed", "deleted"]
+    time: datetime | None = None
+    """None if the history no longer has the change."""
+    author: str = ""
+    """See ``Revision``."""
+    author_name: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Basis:
     """The scope of an import's plan, and the keys that it found equal. A saved plan depends on both."""
 
@@ -151,10 +165,17 @@ class Basis:
     prune: bool
     equal: tuple[KVPair, ...]
     exclusions: Exclusions
+    is_compared: bool
+    """Whether every key of the source was compared, except those of locks."""
     index: int = 0
     """An index from before the target was read, or 0 if it is unknown."""
     is_filtered: bool = False
     """Whether ACLs may have hidden keys of the target."""
+
+    @property
+    def is_certain(self) -> bool:
+        """Whether the target matches the source if the plan has no changes."""
+        return self.is_compared and not (self.prune and self.is_filtered)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -176,6 +197,12 @@ class Plan:
     """The keys, such as ``app-prod/db``, that reverting ``app`` changes although ``app/`` exists."""
     moves: tuple[Move, ...] = ()
     """The moves that an undo or a rollback reverts. See ``split_moves``."""
+    unmatched: tuple[str, ...] = ()
+    """The exclusions that select no key, by their full names."""
+    drift: tuple[Drift, ...] = ()
+    """The changes outside the last apply that an import would revert."""
+    is_drift_known: bool = False
+    """Whether the cluster has a record of an apply for all of the changes."""
     hazards: tuple[str, ...] = ()
     """Internal: the ``doubts`` that no other field shows."""
     prefix: str = field(default="", compare=False)
@@ -328,12 +355,26 @@ def plan_changes(present: Source, source: Source, *, prune: bool, exclude: Itera
         for name, pair in present.pairs.items()
         if name in source.pairs and pair.key not in differing
     )
-    basis = Basis(prefix=prefix, prune=prune, equal=equal, exclusions=exclusions)
+    is_compared = not (source.missing or source.gaps) and all(
+        lock_reason(Difference(pair.key, None, pair))
+        for name, pair in source.pairs.items()
+        if prefix + name in skipped
+    )
+    basis = Basis(
+        prefix=prefix, prune=prune, equal=equal, exclusions=exclusions, is_compared=is_compared
+    )
     hazards = tuple(exclusions.doubts())
     if source.marks is None:
         hazards += ("the sensitive marks of the source cannot be read, so the copies get none",)
     marks = _inherited_marks(source, prefix, exclusions)
-    return replace(plan, skipped=skipped, hazards=hazards, marks=marks, basis=basis)
+    return replace(
+        plan,
+        skipped=skipped,
+        unmatched=exclusions.unmatched,
+        hazards=hazards,
+        marks=marks,
+        basis=basis,
+    )
 
 
 def _inherited_marks(source: Source, prefix: str, exclusions: Exclusions) -> Marks:

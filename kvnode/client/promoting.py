@@ -5,6 +5,7 @@ import math
 import os
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, Final
 
 from kvnode.client.applying import Applied, batch_item
@@ -13,6 +14,7 @@ from kvnode.client.failures import OutcomeUnknown
 from kvnode.client.network.optional_routes import read_optional
 from kvnode.client.network.requester import Requester
 from kvnode.client.origin import number_in
+from kvnode.client.planning.drift import record_apply
 from kvnode.client.planning.saved import SavedPlan
 from kvnode.client.planning.sources import (
     read_key,
@@ -157,6 +159,7 @@ class SavedPlanWriter:
             gaps=saved.gaps,
             unchanged=unchanged,
             marks=Marks(frozenset(saved.marks)),
+            prefix=saved.prefix,
         )
 
     async def _deleted_additions(self) -> tuple[set[str], set[str]]:
@@ -191,7 +194,26 @@ class SavedPlanWriter:
         return sorted(set(self._saved.stale_keys(self._present)) - self._saved.changes.keys())
 
     async def run(self) -> Applied:
-        """Write all changes or none, and return the effect."""
+        """Write all changes or none, record the apply, and return the effect."""
+        applied = await self._write()
+        saved, stale = self._saved, set(self.stale_keys())
+        indexes = {
+            key: self._present[key].modify_index if key in self._present else 0
+            for key in (*saved.changes, *saved.equal)
+            if key not in stale
+        }
+        for index in applied.indexes:
+            indexes |= {
+                key: index * (each.value is not None) for key, each in saved.changes.items()
+            }
+
+        def is_pruned(key: str) -> bool:
+            return saved.prune and key not in self._present and saved.is_unplanned(key)
+
+        warning = await record_apply(self._requester, saved.prefix, indexes, is_pruned)
+        return replace(applied, warning=warning)
+
+    async def _write(self) -> Applied:
         for _ in range(_ATTEMPTS):
             plan = await self.check()
             await inherit_marks(self._requester, plan.marks)

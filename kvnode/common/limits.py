@@ -86,6 +86,7 @@ UNKNOWN_FIELDS: Final = Limit(
 
 BATCH_KEYS: Final = Limit("batches", "the number of keys in a batch", 5000)
 BATCH_BODY: Final = Limit("batches", "the body of a batch", 4 * MIB, "bytes")
+APPLIED_KEYS: Final = Limit("batches", "the number of keys that an apply records", 10_000)
 
 # -- Catalog --------------------------------------------------------------------------------------
 

@@ -57,6 +57,13 @@ class ObservedReplica:
             assert completion.error is None, completion.error
         return self.store.data_index
 
+    def pass_time(self, seconds: int) -> None:
+        """Run the cluster before the event loop continues, and advance its time of day as well."""
+        for _ in range(seconds * 4):
+            for machine in self.cluster.machines:
+                machine.clock_error_s += 0.25
+            self.cluster.run(0.25)
+
     def release(self) -> None:
         """Pass the held requests to the replica, and stop holding them."""
         held, self.held = self.held or [], None

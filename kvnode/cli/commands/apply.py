@@ -11,20 +11,25 @@ from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.formatting import counted_keys
 from kvnode.cli.hints import warn
 from kvnode.cli.inputs import path, reason
+from kvnode.cli.keys.drift import describe_drift, drift_document, with_authors
 from kvnode.cli.keys.effects import DryRun, require_dry_run
 from kvnode.cli.keys.masking import NO_VALUES, ShowValues
-from kvnode.cli.keys.moments import local_time
-from kvnode.cli.keys.plans import omissions, print_omissions, print_saved, undo_of_applied
+from kvnode.cli.keys.plans import (
+    DIFFERENT,
+    omissions,
+    print_omissions,
+    print_saved,
+    undo_of_applied,
+)
 from kvnode.cli.keys.undo_hint import command_line, common_folder
 from kvnode.cli.output import Output, OutputOption, emit_json, fail, finish, print_message
 from kvnode.cli.streams import is_outcome_unknown, one_line
-from kvnode.client import Applied, KvnodeClient, Revision
+from kvnode.client import Applied, Drift, KvnodeClient, Revision
+from kvnode.client.planning.drift import with_drift
 from kvnode.client.planning.saved import SavedPlan
 from kvnode.client.promoting import SavedPlanWriter, check_quotas
 from kvnode.errors import DoubtfulChange, KvnodeError, StalePlan
 
-STALE: Final = 4
-"""The exit code if the target has changed since the plan."""
 _DESCRIBED_MAX: Final = 100
 """Each key's author takes a request."""
 
@@ -60,13 +65,15 @@ def apply(
                 lambda kv: SavedPlanWriter(kv.requester, saved, force=force).check()
             )
             cluster.call(lambda kv: check_quotas(kv.requester, plan, saved.prefix))
+            plan = cluster.call(lambda kv: with_drift(kv.requester, plan))
+            plan = cluster.call(lambda kv: with_authors(kv, plan))
             print_saved(saved, plan, output, cluster.call(lambda kv: show_values.marks(kv, plan)))
         else:
             _write(cluster, saved, output, force=force)
     except StalePlan as error:
         _report_stale(cluster, saved, error, output)
     except DoubtfulChange as error:
-        fail(f"{error}, or pass --force", code=STALE)
+        fail(f"{error}, or pass --force", code=DIFFERENT)
 
 
 def _write(cluster: ClusterAccess, saved: SavedPlan, output: Output, *, force: bool) -> None:
@@ -127,23 +134,17 @@ def _report_stale(
     for key in keys:
         last = revisions.get(key)
         existed = key in saved.equal or (key in saved.changes and saved.changes[key].modify_index)
-        kind = "deleted" if last and not last.pair else "changed" if existed else "added"
-        author = author_label(last.author, last.author_name, names) if last else ""
-        time = last.time if last else None
+        drift = Drift(
+            key=key,
+            change="deleted" if last and not last.pair else "changed" if existed else "added",
+            author=author_label(last.author, last.author_name, names) if last else "",
+            time=last.time if last else None,
+        )
         rows.append(
-            {
-                "key": key,
-                "change": kind,
-                "as_planned": key in in_place,
-                "author": author or None,
-                "time": time and time.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
-                "index": last and last.index,
-            }
+            drift_document(drift) | {"as_planned": key in in_place, "index": last and last.index}
         )
         if output is Output.text and len(rows) <= _DESCRIBED_MAX:
-            line = f"{key} was {kind}{' as planned' * (key in in_place)}"
-            line += f" by {author}" if author else ""
-            line += f" at {local_time(time)}" if time else " at an unknown time"
+            line = f"{key} was {describe_drift(drift)}{', as planned' * (key in in_place)}"
             print_message(one_line(line))
     if output is Output.json:
         emit_json({"success": False, "plan": saved.id, "stale": rows})
@@ -152,5 +153,5 @@ def _report_stale(
     fail(
         f"nothing was written: {counted_keys(len(keys))} changed since plan {saved.id}; to keep those "
         "changes, add them to the input or pass --exclude, and plan again",
-        code=STALE,
+        code=DIFFERENT,
     )

@@ -16,12 +16,15 @@ from kvnode.cli.formatting import counted_keys
 from kvnode.cli.hints import collecting_hints, hint, warn
 from kvnode.cli.inputs import path
 from kvnode.cli.keys.bulk import read_all, read_as_of, write_all
+from kvnode.cli.keys.drift import with_authors
 from kvnode.cli.keys.effects import DryRun, require_dry_run, with_effect
 from kvnode.cli.keys.file_items import read_inputs
 from kvnode.cli.keys.masking import NO_VALUES, ShowValues
 from kvnode.cli.keys.moments import call_on_history, moment_option
 from kvnode.cli.keys.plans import (
+    DIFFERENT,
     HIDDEN_KEYS_STAY,
+    INCOMPLETE,
     Choice,
     apply_plan,
     check_plan,
@@ -29,6 +32,7 @@ from kvnode.cli.keys.plans import (
     omissions,
     print_dry_run,
     print_omissions,
+    print_reverted,
     print_saved,
     undo_of_applied,
 )
@@ -269,6 +273,14 @@ def import_(
             "values, so only its owner can read it.",
         ),
     ] = None,
+    check: Annotated[
+        bool,
+        typer.Option(
+            "--check",
+            help="Like --dry-run, but exit with 4 if the keys differ from the input, and with 3 if "
+            "that is not known.",
+        ),
+    ] = False,
     prune: Prune = False,
     exclude: Annotated[
         list[str] | None,
@@ -309,6 +321,8 @@ def import_(
     command that undoes it. They skip locks and keys that a session holds, and delete only keys that
     the input is known not to have. --from exits with 3 if it has skipped anything.
 
+    A plan marks drift: the changes since the last kvnode kv apply or --prune that it would revert.
+
     Examples: kvnode kv import @app.json · kvnode kv import --prefix app/ settings.yaml color=red ·
     kvnode kv import --prefix app/ --prune --dry-run ./config · consul kv export app/ | kvnode kv import ·
     kvnode kv import --from @backup.snap#shop/ --prune ·
@@ -317,6 +331,7 @@ def import_(
     if out in ("", "-"):  # an unset variable must not turn a plan into an import
         fail("--out needs a file name, such as app.plan", code=2)
     out = out or ""
+    dry_run = dry_run or check
     require_dry_run(dry_run=dry_run or bool(out), show_values=show_values)
     job = Import(
         cluster,
@@ -327,6 +342,7 @@ def import_(
         dry_run=dry_run,
         values=show_values,
         out=out,
+        check=check,
     )
     if source:
         if data or form or document or variables or ini_dialect:
@@ -393,6 +409,7 @@ class Import:
     dry_run: bool = False
     values: ShowValues = NO_VALUES
     out: str = ""
+    check: bool = False
 
     def store(
         self, items: Sequence[Item], prefix: str, *, lists: Set[str] = frozenset(), origin: str = ""
@@ -403,7 +420,7 @@ class Import:
             _check_pruning(names, prefix, origin)
         _check_names(prefix + name for name in names)
         _check_sizes(cluster, {prefix + item.key: len(item.value) for item in items})
-        if self.prune or self.out or self.exclude:
+        if self.prune or self.out or self.exclude or self.check:
             # Without a prefix, the keys' own folder saves reading the whole store.
             folder = "" if prefix or self.exclude else common_folder(names)
             lists = {f"{name}/".removeprefix(folder)[:-1] for name in lists}
@@ -438,11 +455,15 @@ class Import:
     def run(self, plan: Plan) -> Applied | None:
         """Check a plan. Then apply it and return the effect, or else print or save it."""
         check_plan(plan, force=self.force, dry_run=self.dry_run and not self.out)
+        plan = self.cluster.call(lambda kv: with_authors(kv, plan)) if plan.drift else plan
         if self.prune and plan.basis and plan.basis.is_filtered and not self.out:
             print_message(HIDDEN_KEYS_STAY)
         if not (self.dry_run or self.out):
             return _apply(self.cluster, plan, plan.prefix, self.output)
-        if not self.cluster.call(lambda kv: check_quotas(kv.requester, plan, plan.prefix)):
+        if not (
+            self.check
+            or self.cluster.call(lambda kv: check_quotas(kv.requester, plan, plan.prefix))
+        ):
             warn(
                 "a quota was not checked, because the token cannot read all keys that count toward it"
             )
@@ -450,6 +471,10 @@ class Import:
             self._save(plan)
         else:
             print_dry_run(plan, self.output, self._marks(plan))
+        if self.check and plan.changes:
+            raise typer.Exit(DIFFERENT)
+        if self.check and not (plan.basis and plan.basis.is_certain and not plan.doubts):
+            raise typer.Exit(INCOMPLETE)
         return None
 
     def _marks(self, plan: Plan) -> Marks | None:
@@ -547,6 +572,7 @@ def _apply(cluster: ClusterAccess, plan: Plan, prefix: str, output: Output) -> A
         print_message(f"removing {removed} keys under {prefix or 'the root'}")
     applied = apply_plan(cluster, plan, prefix, Choice.overwrite)
     print_omissions(applied)
+    print_reverted(plan)
     written = applied.created + applied.changed
     finish(
         output,

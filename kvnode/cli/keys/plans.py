@@ -11,6 +11,7 @@ import typer
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.formatting import NOTHING_CHANGED, counted_keys
 from kvnode.cli.hints import hint, hint_fields, hint_undo, warn
+from kvnode.cli.keys.drift import DRIFT_UNKNOWN, describe_drift, drift_document
 from kvnode.cli.keys.effects import undoable_writes
 from kvnode.cli.keys.line_diff import unified_lines
 from kvnode.cli.keys.masking import ShowValues, shown_document
@@ -28,6 +29,8 @@ from kvnode.errors import Conflict
 INCOMPLETE: Final = 3
 """The exit code if keys were skipped, as for a restore."""
 HIDDEN_KEYS_STAY: Final = "ACLs may hide keys from the token, and --prune does not delete those"
+DIFFERENT: Final = 4
+"""The exit code if the target differs from what a plan or the input expects."""
 _NAMES_MAX: Final = 20
 
 
@@ -101,8 +104,9 @@ def _signs(plan: Plan) -> dict[str, str]:
 
 def _change_lines(plan: Plan, marks: Marks | None) -> Iterator[str]:
     signs = _signs(plan)
+    drift = {each.key: f"  # drift: {describe_drift(each)}" for each in plan.drift}
     for key, old, new in sorted(plan.changes + plan.conflicts):
-        yield f"{signs[key]} {key}"
+        yield f"{signs[key]} {key}{drift.get(key, '')}"
         if marks is not None:
             details = _details(old, new, is_masked=marks.covers(key))
             yield from ("    " + line.removesuffix("\n") for line in details)
@@ -140,6 +144,7 @@ def print_changes(plan: Plan, output: Output, marks: Marks | None, /, **facts: o
         "split_moves": plan.split_moves,
         "doubts": plan.doubts,
         "marks": sorted(plan.marks.names - {""}),
+        "drift": list(map(drift_document, plan.drift)),
     }
     result |= omissions(plan) | {name: items for name, items in hazards.items() if items}
     emit_json(result | facts | hint_fields())
@@ -147,9 +152,12 @@ def print_changes(plan: Plan, output: Output, marks: Marks | None, /, **facts: o
 
 def print_dry_run(plan: Plan, output: Output, marks: Marks | None) -> None:
     """Print the changes of a plan, and on stderr their numbers."""
-    print_changes(plan, output, marks)
+    facts = {"drift_known": plan.is_drift_known} if plan.basis else {}
+    print_changes(plan, output, marks, **facts)
     print_omissions(plan, "would skip")
     if output is Output.text:
+        if plan.basis and not plan.is_drift_known:
+            print_message(DRIFT_UNKNOWN)
         print_message(_summary(plan))
 
 
@@ -159,6 +167,8 @@ def _summary(plan: Plan) -> str:
     return (
         f"would add {added} keys, change {len(plan.changes) - added - removed}, "
         f"remove {removed}; {plan.unchanged} unchanged"
+    ) + f"; reverts {counted_keys(len(plan.drift))} changed outside the last apply" * bool(
+        plan.drift
     )
 
 
@@ -167,7 +177,7 @@ def print_saved(saved: SavedPlan, plan: Plan, output: Output, marks: Marks | Non
     if output is Output.json:
         names = ("cluster", "prefix", "prune", "excluded", "unmatched")
         scope = {name: getattr(saved, name) for name in names}
-        print_changes(plan, output, marks, plan=saved.id, **scope)
+        print_changes(plan, output, marks, plan=saved.id, drift_known=plan.is_drift_known, **scope)
         return
     target = f"{saved.prefix or 'all keys'} in the cluster {saved.cluster}"
     title = f"# plan {saved.id} for {target}{', with pruning' * saved.prune}"
@@ -176,7 +186,7 @@ def print_saved(saved: SavedPlan, plan: Plan, output: Output, marks: Marks | Non
         for name in saved.excluded
     ]
     notes += [f"marks {name} as sensitive" for name in saved.marks if name]
-    notes += [HIDDEN_KEYS_STAY] * saved.is_filtered
+    notes += [HIDDEN_KEYS_STAY] * saved.is_filtered + [DRIFT_UNKNOWN] * (not plan.is_drift_known)
     notes += [f"would skip {key}: {why}" for key, why in sorted(plan.skipped.items())]
     notes += [f"incomplete under {key or 'the root'}: {why}" for key, why in plan.gaps.items()]
     footer = [f"# {note}" for note in [*notes, _summary(plan)]]
@@ -198,6 +208,8 @@ def print_omissions(outcome: Plan | Applied, verb: str = "skipped") -> None:
         for key, why in outcome.incomplete_prefixes.items()
     ]
     _print_some(incomplete, "incomplete under {} more prefixes; --output json names all")
+    if isinstance(outcome, Applied) and outcome.warning:
+        warn(outcome.warning)
 
 
 def _print_some(lines: list[str], more: str, show: Callable[[str], None] = print_message) -> None:
@@ -267,7 +279,7 @@ def _effect(applied: Applied, verb: str) -> str:
 
 def check_plan(plan: Plan, *, force: bool, dry_run: bool) -> None:
     """Warn of a plan's harmless surprises, and pass its doubts to ``require_force``."""
-    for name in plan.basis.exclusions.unmatched if plan.basis else ():
+    for name in plan.unmatched:
         warn(f"--exclude {name} matches no key")
     require_force(list(plan.doubts), dry_run=dry_run, force=force)
 
@@ -297,6 +309,12 @@ def require_force(problems: list[str], *, dry_run: bool, force: bool = False) ->
         warn("applying this plan requires --force")
     elif problems:
         fail("nothing was written; pass --force to go on anyway")
+
+
+def print_reverted(plan: Plan) -> None:
+    """Name the drift that an applied plan has reverted."""
+    lines = [f"reverted {each.key}, which was {describe_drift(each)}" for each in plan.drift]
+    _print_some(lines, "reverted {} more changes outside the last apply", hint)
 
 
 def _print_revived(keys: Sequence[str], verb: str) -> None:

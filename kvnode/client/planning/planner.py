@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from kvnode.client.differences import Plan, Source, compare, plan_changes
 from kvnode.client.network.requester import Requester
+from kvnode.client.planning.drift import with_drift
 from kvnode.client.planning.prefixes import (
     NEIGHBORS_MAX,
     describe_joined_names,
@@ -44,7 +45,7 @@ async def plan_import(
         await _require_readable(requester, [key for key, old, _ in plan.changes if old is None])
     basis = replace(plan.basis, index=log.get("Index", 0), is_filtered=is_filtered)
     kept = Source(prefix=prefix, pairs={}) if prune else present.without(basis.exclusions, prefix)
-    return _with_doubts(replace(plan, basis=basis), kept, source, log)
+    return await with_drift(requester, _with_doubts(replace(plan, basis=basis), kept, source, log))
 
 
 async def plan_overwrite(
@@ -70,7 +71,8 @@ async def plan_overwrite(
             pairs |= {pair.key[len(prefix) :]: pair for pair in part.pairs.values()}
     present = Source(prefix=prefix, pairs=pairs)
     plan = replace(compare(present, source, prune=False), prefix=shared)
-    return _with_doubts(plan, present, source, log)
+    plan = _with_doubts(plan, present, source, log)
+    return await with_drift(requester, plan) if is_shown else plan
 
 
 def _common_prefix(names: Iterable[str]) -> str:

@@ -76,6 +76,7 @@ class RevertPlanner:
         plan = plan_changes(present, past, prune=True, exclude=exclude)
         assert plan.basis is not None, "plan_changes sets it"
         self._excluded = plan.basis.exclusions
+        plan = replace(plan, basis=None)  # a rollback is neither saved nor recorded as an apply
         if not await sees_all(self._requester, self._prefix):
             plan = replace(plan, gaps={**plan.incomplete_prefixes, self._prefix: HIDDEN})
         if plan.changes:

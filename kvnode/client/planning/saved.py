@@ -200,16 +200,17 @@ class SavedPlan:
             key for key, digest in self.equal.items() if digest_of(present.get(key)) != digest
         ]
         if self.prune:
-            others += set(filter(self._is_unplanned, present)).difference(self.hidden_keys(present))
+            others += set(filter(self.is_unplanned, present)).difference(self.hidden_keys(present))
         stale += [key for key in others if not lock_reason(Difference(key, present.get(key), None))]
         return sorted(stale)
 
     def hidden_keys(self, present: Mapping[str, KVPair]) -> list[str]:
         """Return the keys that existed when the plan was made, but that its token could not see."""
         older = (key for key, pair in present.items() if pair.create_index <= self.index)
-        return list(filter(self._is_unplanned, older)) if self.is_filtered else []
+        return list(filter(self.is_unplanned, older)) if self.is_filtered else []
 
-    def _is_unplanned(self, key: str) -> bool:
+    def is_unplanned(self, key: str) -> bool:
+        """Whether pruning promises that a key does not exist, although the plan has not seen it."""
         is_known = key in self.changes or key in self.equal or key in self.skipped
         # Under a gap, the source may have had the key without the plan knowing.
         return not (is_known or key.startswith(tuple(self.gaps)) or self.exclusions.covers(key))

@@ -107,3 +107,5 @@ class Feature(Enum):
     """The store records how the cluster protects its data."""
     SENSITIVE_MARKS = 9
     """Keys and folders can be marked as sensitive, and copies inherit the marks."""
+    APPLIED_KEYS = 9
+    """The store records the keys of each apply, so that a plan detects drift."""

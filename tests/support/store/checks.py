@@ -3,6 +3,7 @@
 from contextlib import closing
 
 from kvnode.errors import CorruptLog
+from kvnode.server.core.store.commands.applied import decode_folder
 from kvnode.server.core.store.commands.cluster import (
     AUTOPILOT_KEY,
     BACKUP_KEY,
@@ -38,6 +39,7 @@ from kvnode.server.core.store.encoding.history import (
 from kvnode.server.core.store.encoding.records import (
     ACL,
     ADMIN_LOG,
+    APPLIED,
     BOUND,
     BY_NAME,
     BY_SERVICE,
@@ -226,6 +228,9 @@ class _Audit:
             self._once_order[ordered] = index
         elif table in _REGISTRY:
             self._catalog.row(raw, record)
+        elif table == APPLIED:
+            if decode_folder(raw, record).row() != (raw, record):
+                self.problems.append(f"{raw!r} is not canonically encoded")
         elif table == RESTORE:
             self._restore[raw] = record
         # ACL rows are opaque, ``check`` counts quotas, and limits refer to no other row.

@@ -142,6 +142,8 @@ async def _stage_and_finish(
     omissions = Omissions(loaded.omissions)
     plan = await staging.read(partial(_plan, loaded, options, omissions))
     highest = loaded.highest_index + options.bump_index
+    if await staging.read(lambda view: read_level(view.get)) < Feature.APPLIED_KEYS.level:
+        loaded = loaded._replace(applies=())  # older members could not read them; drift is unknown
     rows = chain(_rows(highest, plan, loaded), _deadlines(replica, meta, loaded))
     await staging.stage(loaded.pieces(highest, *options.marker, before=rows))
     await staging.await_staged()
@@ -218,6 +220,7 @@ def _require_level(catalog: SelectedCatalog, marks: Marks, level: int) -> None:
 def _rows(highest: int, plan: _Plan, loaded: LoadedArchive) -> Iterator[Row]:
     """Yield the header, the ACL table and the catalog in the order in which they are staged."""
     yield header_row(highest)
+    yield from loaded.applies
     yield from (quota.row() for quota in loaded.quotas)
     yield from (limit.row() for limit in loaded.client_limits)
     yield from mark_rows(loaded.marks.names)

@@ -40,6 +40,7 @@ from kvnode.server.core.store.encoding.catalog import (
 from kvnode.server.core.store.encoding.records import (
     ACL,
     ADMIN_LOG,
+    APPLIED,
     BY_NAME,
     BY_SERVICE,
     CHECKS,
@@ -96,7 +97,7 @@ from kvnode.server.core.store.snapshot import BatchedWriter, check_empty, read_c
 
 _MERGED: Final = (ACL, NODES, SERVICES, CHECKS)
 """The tables that only a complete restore may stage."""
-_NEED_HEADER: Final = (RESTORE, QUOTAS, CLIENT_LIMITS, SENSITIVE, *_MERGED, TTLS)
+_NEED_HEADER: Final = (RESTORE, APPLIED, QUOTAS, CLIENT_LIMITS, SENSITIVE, *_MERGED, TTLS)
 ORDER: Final = (*_NEED_HEADER, SESSIONS, DELAYS, KV)
 """The tables that pieces may hold, in the required order."""
 _RANKS: Final = {table: rank for rank, table in enumerate(ORDER)}
@@ -347,7 +348,7 @@ class Rebuild:
                 self._put(raw, self._delay(raw, record))
             elif table == TTLS:
                 self._countdowns[raw[1:]] = Countdown(*COUNTDOWN.decode(raw, record))
-            elif table == CLIENT_LIMITS or (
+            elif table in (APPLIED, CLIENT_LIMITS) or (
                 table == SENSITIVE and mark_name(raw[1:]) not in self._marks.names
             ):
                 self._put(raw, record)

@@ -97,6 +97,7 @@ class RandomWrites:
             "PUT /v1/txn": lambda: ("", [self._operation() for _ in range(rng.randint(1, 2))]),
             "PUT /batch": lambda: ("", [self._batch_item() | self._some(TTL=self._duration())]),
             "PUT /plan": lambda: ("", {"Writes": [self._batch_item()]}),
+            "PUT /applied/{prefix}": lambda: ("", {self._text(): rng.randrange(3)}),
             "PUT /v1/catalog/register": lambda: ("", self._registration()),
             "PUT /v1/catalog/deregister": lambda: (
                 "",

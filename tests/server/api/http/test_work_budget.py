@@ -48,6 +48,7 @@ EXAMPLES: dict[str, Any] = {
     "/v1/txn": [{"KV": {"Verb": "set", "Key": "k"}}],
     "/batch": [{"Key": "k", "Index": 0}],
     "/plan": {"Writes": [{"Key": "k", "Index": 0}]},
+    "/applied": {"k": 1},
     "/v1/catalog/register": {
         "Node": "n",
         "Address": "a",

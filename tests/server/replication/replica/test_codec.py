@@ -12,6 +12,7 @@ from kvnode.errors import BadRequest, RemoteProtocolError, VersionTooOld
 from kvnode.server.core.store.admin_log import AdminChange, Author
 from kvnode.server.core.store.commands.acl import AclPut, AclWrite, Permitted
 from kvnode.server.core.store.commands.admin_changes import RecordChange
+from kvnode.server.core.store.commands.applied import RecordApply
 from kvnode.server.core.store.commands.base import (
     DECLARATIONS,
     WRAPPERS,
@@ -115,6 +116,7 @@ COMMANDS: list[Command] = [
     SetMaintenance("web-1", "web", "192.0.2.1", "ç"),
     PurgeHistory(b"b", moved=((7, b"a"),)),
     ExpireValues(((7, b"a"), (8, b"b"))),
+    RecordApply(b"app/", ((b"a", 7), (b"b", 0))),
     RecordBackup(1_800_000_000_000),
     SetProtections(Protections(3, 0, 1, 1, 0, 2)),
     KvPut(b"k", b"v", 3, 0, ID, PutMode.LOCK, True, 30 * 10**9, 12),
@@ -207,6 +209,7 @@ def test_command_numbers_are_never_reused() -> None:
         35: "ReapIdempotencyKeys",
         36: "KvBatch",
         52: "RecordChange",
+        57: "RecordApply",
         37: "KvCountdowns",
         11: "Register",
         12: "Deregister",

@@ -2,6 +2,7 @@
 
 - The stored usage equals a count of the keys after every entry.
 - No write increases a usage beyond its limit, and a rejected one changes nothing.
+- A key is in at most one record of an apply, and in that of its last one.
 - A plain write is rejected only if it does not fit, and a delete never is.
 - The client limits that a store holds in memory equal its records.
 - The copy of a sensitive key is sensitive.
@@ -9,6 +10,7 @@
 
 from kvnode.server.core.features import Feature
 from kvnode.server.core.store.client_limits import read_client_limits
+from kvnode.server.core.store.commands.applied import RecordApply, overlapping, read_rows
 from kvnode.server.core.store.commands.base import Command
 from kvnode.server.core.store.commands.client_limit import SetClientLimit
 from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet
@@ -31,7 +33,7 @@ class Quotas(Workload):
     """Checks the accounting and the enforcement of quotas."""
 
     name = "quotas"
-    commands = (SetQuota, SetClientLimit, SetSensitive)
+    commands = (SetQuota, SetClientLimit, SetSensitive, RecordApply)
     weights = (0.0, 0.0, 0.0, 3.0)
 
     def __init__(self, bench: Bench) -> None:
@@ -46,6 +48,10 @@ class Quotas(Workload):
         choices: list[Command] = [KvSet(key, bytes(rng.randrange(30)))] * 8
         choices += [KvDelete(key), KvDeleteTree(folder)]
         choices.append(KvCopy(folder, other, True, rng.random() < 0.5, True, None, 99, 9999, 99))
+        if node.level >= Feature.APPLIED_KEYS.level:
+            prefix = rng.choice((_ROOT, folder))
+            keys = ((key[len(prefix) :], rng.randrange(3)),) * rng.randrange(3)
+            choices.append(RecordApply(prefix, keys))
         if node.level >= Feature.QUOTAS.level:
             limits = rng.choice((None, 2, 5)), rng.choice((None, 60, 150))
             choices.append(SetQuota(rng.choice((_ROOT, folder)), *limits))
@@ -68,6 +74,12 @@ class Quotas(Workload):
                 copy = command.target.decode() + key[len(command.source) :]
                 if marks.covers(key) and not marks.covers(copy):
                     raise Violation(f"{command} at {index} did not mark {copy}")
+        if isinstance(command, RecordApply) and value is True:
+            name, applied_at = command.keys[0]
+            folders = overlapping(read_rows(engine), b"")
+            holders = [each.prefix for each in folders if command.prefix + name in each.keys]
+            if holders != [command.prefix] * bool(applied_at):
+                raise Violation(f"after {command} at {index}, the key is in {holders}")
         for quota in read_quotas(engine):
             old, new = _usage(before, quota.prefix), _usage(after, quota.prefix)
             if new != (quota.keys, quota.size):

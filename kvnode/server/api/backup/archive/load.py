@@ -25,6 +25,7 @@ from kvnode.common.sensitive import NO_MARKS, Marks
 from kvnode.errors import BadArchive, BadRequest
 from kvnode.server.api.backup.archive import acls as access
 from kvnode.server.api.backup.archive import state as records
+from kvnode.server.api.backup.archive.applied import archived_applies
 from kvnode.server.api.backup.archive.catalog import ArchivedCatalog, CatalogRecordReader
 from kvnode.server.api.backup.archive.client_limits import archived_client_limits
 from kvnode.server.api.backup.archive.deadlines import ArchivedDeadline, archived_deadline
@@ -109,6 +110,7 @@ class LoadedArchive(NamedTuple):
     catalog: ArchivedCatalog
     queries: Table[PreparedQuery]
     deadlines: Table[ArchivedDeadline]
+    applies: tuple[Row, ...] = ()
     quotas: tuple[Quota, ...] = ()
     client_limits: tuple[ClientLimit, ...] = ()
     namespaces: str = ""
@@ -160,6 +162,7 @@ def _load(state: IO[bytes], index: int, scratch: ScratchRows) -> LoadedArchive:
         catalog,
         queries,
         first_pass.deadlines,
+        archived_applies(reader.header),
         archived_quotas(reader.header, KEY_BYTES_MAX),
         archived_client_limits(reader.header),
         first_pass.namespaces(),

@@ -4,6 +4,7 @@ from collections.abc import Generator, Iterator
 from typing import Final
 
 from kvnode.server.api.backup.archive.acls import acl_records
+from kvnode.server.api.backup.archive.applied import applied_fields
 from kvnode.server.api.backup.archive.catalog import catalog_records
 from kvnode.server.api.backup.archive.client_limits import client_limit_fields
 from kvnode.server.api.backup.archive.deadlines import ttl_fields
@@ -84,6 +85,7 @@ def _header(view: View, protections: Protections | None) -> Fields:
     fields |= mark_fields(view)
     if delays:
         fields[b"LockDelays"] = delays
+    fields |= applied_fields(view)
     return {EXTRA: fields} if fields else {}
 
 

@@ -13,7 +13,7 @@ from kvnode.server.api.http.routes.access import agent_token
 from kvnode.server.api.http.routes.access.acl import AclRoutes
 from kvnode.server.api.http.routes.history import admin_changes, purge, times, write_log
 from kvnode.server.api.http.routes.history.feed import Feeds
-from kvnode.server.api.http.routes.keys import quotas, search, sensitive
+from kvnode.server.api.http.routes.keys import applied, quotas, search, sensitive
 from kvnode.server.api.http.routes.keys.batch import BatchRoutes
 from kvnode.server.api.http.routes.keys.kv import KeyRoutes
 from kvnode.server.api.http.routes.keys.plan import PlanRoutes
@@ -58,6 +58,7 @@ def build_routes(
         *TxnRoute(settings).routes(),
         *BatchRoutes(settings).routes(),
         *PlanRoutes(settings, lambda: replica.status().cluster_id).routes(),
+        *applied.routes(settings),
         *CatalogRoutes(settings).routes(),
         *health_changes.routes(context),
         *RegistrationRoutes(replica, settings, context.local_health, agent).routes(),

@@ -109,6 +109,9 @@ SENSITIVE: Final = b"S"
 ADMIN_LOG: Final = b"H"
 """Administrative changes: ``H`` + kind + NUL + number -> change (see ``store.admin_log``)."""
 
+APPLIED: Final = b"a"
+"""The last applies: ``a`` + prefix -> the names and indexes of their keys (see ``commands.applied``)."""
+
 RESTORE: Final = b"w"
 """Staged restore data and the last completed restore (see ``commands.restore``). These rows have no
 marks.
@@ -126,6 +129,7 @@ MARKED: Final = frozenset(
         EVENTS,
         IDEMPOTENCY_KEYS,
         IDEMPOTENCY_COUNT,
+        APPLIED,
     }
     | {NODES, SERVICES, CHECKS, INDEXES, ACL, QUOTAS, CLIENT_LIMITS, SENSITIVE, ADMIN_LOG}
 )
