@@ -37,9 +37,11 @@ def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.fixture
 def cluster_of_one(shared_node: str) -> str:
-    """The address of the shared node, after deleting all its keys."""
+    """The address of the shared node, after deleting all its keys and its record of applies."""
     everything = urllib.request.Request(f"{shared_node}/v1/kv/?recurse", method="DELETE")
     urllib.request.urlopen(everything, timeout=HANG_S).close()
+    applies = urllib.request.Request(f"{shared_node}/applied/", b"{}", method="PUT")
+    urllib.request.urlopen(applies, timeout=HANG_S).close()
     return shared_node
 
 

@@ -75,11 +75,11 @@ async def test_only_a_later_gap_over_an_added_key_stops_a_saved_plan(
     async with cluster(history_entries_max=60) as (kv, replica):
         if before:
             await run_jobs(replica, before)
-        await kv.save_plan(await plan(kv, **{"0": "1"}), path := tmp_path / "a.plan")
+        await kv.save_plan(await plan(kv, **{"000": "1"}), path := tmp_path / "a.plan")
         if after:
             await run_jobs(replica, after)
         if stops:
-            with pytest.raises(DoubtfulChange, match="whether app/0 was added and deleted"):
+            with pytest.raises(DoubtfulChange, match="whether app/000 was added and deleted"):
                 await kv.apply_saved(path)
         assert (await kv.apply_saved(path, force=stops)).created == 1
 

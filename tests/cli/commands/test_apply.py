@@ -78,6 +78,7 @@ def test_plan_is_private_and_is_applied_once_in_one_write(cli: Admin, kv: SyncKv
         "- app/gone",
         "+ app/new",
         "# excluded app/jobs",
+        "# drift is unknown, because the cluster has no record of an earlier apply",
         "# would add 1 keys, change 1, remove 1; 1 unchanged",
     ]
     assert "s3cret" not in planned.output + as_json.output

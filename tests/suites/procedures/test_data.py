@@ -150,6 +150,7 @@ def test_configuration_is_promoted_while_production_changes(terminal: Terminal) 
         terminal.run("kvnode kv put shop/prod/switches/search off")
         terminal.follow(page.next("applied plan"))
         terminal.follow(page.next("exit code"), varying=r"Ada|2026\S+")
+        terminal.follow(page.next("--check"), varying=r"Ada|2026\S+")
         output = terminal.follow(page.next("incident.yaml"), varying="4711")
         terminal.follow(page.next("kv undo").edited("4711", re.findall(r"undo (\d+)", output)[-1]))
         assert terminal.run("kvnode kv get shop/prod/workers") == "4"

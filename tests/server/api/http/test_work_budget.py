@@ -130,6 +130,8 @@ class Target:
         if self.path == "/v1/agent/check/update":
             await self._create("PUT", "/v1/agent/check/register", _CHECK)
             self.path += "/c"
+        elif self.path == "/applied":
+            self.path += "/app/"
         elif self.path == "/v1/agent/token":
             self.path += "/dns"
         elif self.path.endswith("templated-policy/name"):

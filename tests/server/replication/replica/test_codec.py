@@ -368,6 +368,7 @@ def test_which_commands_are_allowed_on_a_nearly_full_volume() -> None:
     """RC-70: deletes, lock releases and session ends must stay possible, because they free space."""
     adding = {type(command) for command in COMMANDS if adds_data(command)}
     assert adding == {
+        RecordApply,
         *(KvSet, KvLock, SessionCreate, Txn, EventFire, KvPut, KvAdd, KvCopy, Idempotent),
         *(KvBatch, Register, SetMaintenance, Permitted),
     }
