@@ -8,7 +8,7 @@ import json
 from base64 import b64encode
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -139,7 +139,7 @@ class PlanWriter:
                 self._count(group, reply)
                 if is_split:
                     await self._report()
-        return replace(self._applied(), warning=await self._record())
+        return self._applied(await self._record())
 
     async def _record(self) -> str:
         """Record a pruning import as an apply, because it defines its whole folder."""
@@ -265,7 +265,7 @@ class PlanWriter:
         if index:
             self._indexes.append(index)
 
-    def _applied(self) -> Applied:
+    def _applied(self, warning: str = "") -> Applied:
         effects = {
             name: self._effects[name] for name in ("created", "changed", "deleted", "unchanged")
         }
@@ -274,6 +274,7 @@ class PlanWriter:
             skipped=dict(self._skipped),
             gaps=self._plan.incomplete_prefixes,
             indexes=tuple(self._indexes),
+            warning=warning,
         )
 
     async def _report(self) -> None:
