@@ -16,6 +16,7 @@ from kvnode.errors import BadRequest, Conflict, DoubtfulChange
 LOCK_FLAGS: Final = 3304740253564472344
 SEMAPHORE_FLAGS: Final = 16210313421097356768
 """The flags with which Consul's clients mark the keys of locks and semaphores."""
+RUN_MARKER: Final = ".last-run"
 
 OnConflict = Literal["fail", "skip", "overwrite"]
 CHANGED_AGAIN: Final = "it was changed again"
@@ -48,12 +49,20 @@ class Source:
         return self.gaps
 
     @classmethod
-    def of(cls, items: Iterable[tuple[str, bytes | str] | tuple[str, bytes | str, int]]) -> Source:
-        """Return a complete source of permanent keys. Each item is a name, a value and optionally flags."""
+    def of(
+        cls,
+        items: Iterable[
+            tuple[str, bytes | str]
+            | tuple[str, bytes | str, int]
+            | tuple[str, bytes | str, int, str]
+        ],
+    ) -> Source:
+        """Return a complete source. Each item is a name, a value, and optionally flags and a TTL."""
         pairs = {
             item[0]: KVPair(
-                key=item[0], value=raw_value(item[1]), flags=item[2] if len(item) == 3 else 0,
+                key=item[0], value=raw_value(item[1]), flags=item[2] if len(item) > 2 else 0,
                 create_index=0, modify_index=0, lock_index=0, session=None,
+                ttl=item[3] if len(item) > 3 else "",
             )
             for item in items
         }  # fmt: skip
@@ -77,9 +86,10 @@ class Source:
             OSError: A file cannot be read.
         """
         from kvnode.client.source_files import read_files
+        from kvnode.common.formats.consul import knows_ttls
 
         items = read_files(paths, file_format, document, variables, ini_dialect)
-        return replace(cls.of(items), lists=None)
+        return replace(cls.of(items), lists=None, has_ttls=knows_ttls(items))
 
     def without(self, excluded: Exclusions, prefix: str) -> Source:
         """Return the source without some keys and folders, which are named as if it were at ``prefix``."""
@@ -317,6 +327,11 @@ def compare(old: Source, new: Source, *, prune: bool = True) -> Plan:
     )
 
 
+def is_run_marker(key: str) -> bool:
+    """Whether a key records the latest run of ``kvnode lock --once-per``."""
+    return key.rpartition("/")[2] == RUN_MARKER
+
+
 def lock_reason(change: Difference) -> str:
     """Return why a change could give a lock a second holder or outlive its session, or an empty string."""
     _, old, new = change
@@ -325,7 +340,7 @@ def lock_reason(change: Difference) -> str:
     for pair in filter(None, (old, new)):
         # The recipe for semaphores in Consul's documentation sets no flags.
         lists_holders = pair.key.endswith("/.lock") and b'"holders"' in pair.value.lower()
-        if lists_holders or pair.flags in (LOCK_FLAGS, SEMAPHORE_FLAGS):
+        if lists_holders or is_run_marker(pair.key) or pair.flags in (LOCK_FLAGS, SEMAPHORE_FLAGS):
             return "it belongs to a lock or semaphore"
     return "a session held it" if new is not None and new.session else ""
 

@@ -147,8 +147,8 @@ class SavedPlanWriter:
             )
             raise DoubtfulChange([doubt])
         changes = [
-            Difference(key, present.get(key), change.new_pair(key))
-            for key, change in sorted(saved.changes.items())
+            Difference(key, present.get(key), saved.new_pair(key))
+            for key in sorted(saved.changes)
             if not is_applied
         ]
         unchanged = len(saved.equal) + len(in_place)

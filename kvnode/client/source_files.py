@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kvnode.common.formats import FileFormat, Item
-from kvnode.common.formats.inputs import check_scopes, read_path
+from kvnode.common.formats.consul import Export
+from kvnode.common.formats.inputs import check_scopes, read_layers, read_path
 from kvnode.common.formats.options import IniDialect, ReadOptions, Variables
 from kvnode.common.formats.trees import combine
 
@@ -18,7 +19,7 @@ def read_files(
     variables: str | None,
     ini_dialect: str | None,
 ) -> list[Item]:
-    """Return the combined items of files and directories."""
+    """Return the combined items of files and directories, as an ``Export`` if one of them is."""
     messages: dict[str, None] = {}
     options = ReadOptions(
         documents=document,
@@ -27,7 +28,9 @@ def read_files(
         ini_dialect=IniDialect(ini_dialect) if ini_dialect else None,
         warn=messages.setdefault,
     )
-    inputs = [read_path(Path(path), FileFormat(form) if form else None, options) for path in paths]
+    file_format = FileFormat(form) if form else None
+    inputs = read_layers(paths, lambda path, own: read_path(Path(path), file_format, own), options)
     for message in filter(None, [*messages, check_scopes(inputs)]):
         warnings.warn(message, stacklevel=3)
-    return combine(inputs)
+    items = combine(inputs)
+    return Export(items) if any(isinstance(each, Export) for each in inputs) else items

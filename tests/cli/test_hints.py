@@ -114,13 +114,14 @@ def test_failed_transfer_of_a_folder_suggests_recurse(run: Run, line: str, is_fo
 
 
 @pytest.mark.parametrize("options", ["", "--format yaml", "--as-of {}"])
-def test_export_warns_only_of_expiring_keys(run: Run, options: str) -> None:
+def test_export_warns_only_of_ttls_that_its_format_drops(run: Run, options: str) -> None:
     run("kv", "import", "t/a=1", "t/b=1")
     permanent = run("kv", "export", "t/", *options.format(last_write(run)).split())
     run("kv", "put", "--ttl", "1h", "t/b", "2")
     expiring = run("kv", "export", "t/", *options.format(last_write(run)).split())
     assert (permanent.exit_code, permanent.stderr, expiring.exit_code) == (0, "", 0)
-    assert "makes 1 key permanent" in expiring.stderr
+    assert ("makes 1 key permanent" in expiring.stderr) == ("yaml" in options)
+    assert ('"ttl": "1h0m0s"' in expiring.stdout) == ("yaml" not in options)
 
 
 def test_json_result_of_a_rollback_reports_a_delete(run: Run) -> None:

@@ -62,7 +62,7 @@ def run_watched(
                 return variables({prefix: await watcher.items(prefix) for prefix in prefixes})
 
             try:
-                present = await current()
+                present = await watcher.consistently(current)
             except ValueError as error:
                 fail(str(error), code=2)
             if not present:
@@ -71,7 +71,7 @@ def run_watched(
             await start(program, present)
             while await _wait_for_change_or_exit(watcher, program):
                 try:
-                    found = await current()
+                    found = await watcher.consistently(current)
                 except ValueError as error:
                     print_message(f"kvnode: {error}; the command keeps its current environment")
                     continue

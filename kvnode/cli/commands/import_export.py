@@ -15,7 +15,7 @@ from kvnode.cli.connection import ClusterAccess, Stale
 from kvnode.cli.formatting import counted_keys
 from kvnode.cli.hints import collecting_hints, hint, warn
 from kvnode.cli.inputs import path
-from kvnode.cli.keys.bulk import read_all, read_as_of, write_all
+from kvnode.cli.keys.bulk import kept_keys, read_all, read_as_of, write_all
 from kvnode.cli.keys.drift import with_authors
 from kvnode.cli.keys.effects import DryRun, require_dry_run, with_effect
 from kvnode.cli.keys.file_items import read_inputs
@@ -59,6 +59,7 @@ from kvnode.cli.progress import progress
 from kvnode.cli.watching.prefixes import narrow_to_folder, relative_items, resolve_prefix
 from kvnode.client import Applied, KvnodeClient, KVPair, Plan, Source
 from kvnode.client.client import Consistency
+from kvnode.client.differences import is_run_marker
 from kvnode.client.planning.planner import plan_overwrite
 from kvnode.client.promoting import check_quotas, save_plan
 from kvnode.client.routes import kv_path
@@ -122,12 +123,10 @@ def export(
 
     In the default format, values are in base64. To edit an export, use --format yaml.
 
-    The export is a point-in-time view. If it is too large for one response, it is read page by page,
-    with a warning on stderr. The command fails if the format cannot represent a key or value exactly.
-    Only the consul format includes empty folders. Sessions and locks are not exported; use kvnode
-    snapshot save for a full backup. To write a directory, use kvnode sync --once.
-
-    --as-of fails if the history lacks a key. No format has TTLs; to keep them, use kvnode kv import --from.
+    The export is a point-in-time view. The command fails if the format cannot represent a key or value
+    exactly. Only the default format includes TTLs and empty folders. Sessions and locks are not exported;
+    use kvnode snapshot save for a full backup. To write a directory, use kvnode sync --once. --as-of fails
+    if the history lacks a key.
 
     Examples: kvnode kv export app/ > app.json · kvnode kv export --format yaml app/ > app.yaml ·
     kvnode kv export --format configmap app/ | kubectl apply -f - ·
@@ -159,7 +158,7 @@ def export(
         else:
             folder = narrow_to_folder(literal, earlier)
             pairs = [p for p in earlier if p.key.startswith(folder)]
-        items = relative_items(folder, pairs)
+        items = [item for item in relative_items(folder, pairs) if not is_run_marker(item.key)]
         if not items:
             fail(f"no keys under {prefix!r}")
         name = prefix.strip("/").rpartition("/")[2]
@@ -171,15 +170,11 @@ def export(
     for warning in export_warnings(items, form):
         print_message(warning)
     expiring = {pair.key for pair in pairs if pair.ttl}
-    _warn_of_ttls(sum(folder + item.key in expiring for item in items))
-
-
-def _warn_of_ttls(count: int) -> None:
-    if count:
+    if count := sum(folder + item.key in expiring for item in items):
         with collecting_hints(in_json=True):  # with 2>&1, the warning would corrupt the export
             warn(
-                f"an export has no TTLs, so importing it makes {counted_keys(count)} permanent; "
-                "to keep TTLs, use kvnode kv import --from with a cluster or a snapshot"
+                f"this format has no TTLs, so importing it makes {counted_keys(count)} permanent; "
+                "the default format keeps them"
             )
 
 
@@ -196,15 +191,15 @@ def _export_pairs(prefix: str, pairs: Iterable[KVPair]) -> None:
 
     def items() -> Iterator[Item]:
         for pair in pairs:
+            if is_run_marker(pair.key):
+                continue
             name = pair.key.encode(errors="surrogateescape").decode(errors="replace")
             counts["inside" if pair.key.startswith(f"{prefix}/") else "outside"] += 1
             counts["renamed"] += "\ufffd" in name
-            counts["expiring"] += bool(pair.ttl)
-            yield Item(name, pair.value, pair.flags)
+            yield Item(name, pair.value, pair.flags, pair.ttl)
 
     for piece in dump_pieces(items()):
         emit(piece)
-    _warn_of_ttls(counts["expiring"])
     if prefix[-1:] != "/" and counts["inside"] and counts["outside"]:
         print_message(
             f"keys outside {prefix}/ are included: {counts['outside']}; add the slash to omit them"
@@ -300,7 +295,7 @@ def import_(
         TtlKeys,
         typer.Option(
             "--ttl-keys",
-            help="What --from does with keys that have a TTL, which Consul cannot store: keep the "
+            help="What happens to keys that have a TTL, which Consul cannot store: keep the "
             "TTL, omit the keys as if they had expired, or make them permanent.",
         ),
     ] = TtlKeys.keep,
@@ -343,6 +338,7 @@ def import_(
         values=show_values,
         out=out,
         check=check,
+        ttl_keys=ttl_keys,
     )
     if source:
         if data or form or document or variables or ini_dialect:
@@ -362,14 +358,17 @@ def import_(
         plan = job.plan(keys, prefix)
         _check_names(key for key, _, new in plan.changes if new)
         _check_sizes(cluster, {key: len(new.value) for key, _, new in plan.changes if new})
-        _check_ttls(cluster, plan, is_saved=bool(out))
         if applied := job.run(_with_export_doubt(plan, origin, keys.pairs.keys(), prefix)):
             exit_if_incomplete(applied)
         return
-    if whole_store or ttl_keys is not TtlKeys.keep:
-        fail("--all and --ttl-keys require --from", code=2)
+    if whole_store:
+        fail("--all requires --from", code=2)
     options = ReadOptions(
-        documents=document, variables=variables, environment=os.environ, ini_dialect=ini_dialect
+        documents=document,
+        variables=variables,
+        environment=os.environ,
+        ini_dialect=ini_dialect,
+        force=force,
     )
     data = data or ["-"]
     inputs = list(zip(data, read_inputs(data, form, options), strict=True))
@@ -410,6 +409,9 @@ class Import:
     values: ShowValues = NO_VALUES
     out: str = ""
     check: bool = False
+    ttl_keys: TtlKeys = TtlKeys.keep
+    writes_all: bool = False
+    """Whether to write even the ``kept_keys``, as Consul does."""
 
     def store(
         self, items: Sequence[Item], prefix: str, *, lists: Set[str] = frozenset(), origin: str = ""
@@ -420,15 +422,20 @@ class Import:
             _check_pruning(names, prefix, origin)
         _check_names(prefix + name for name in names)
         _check_sizes(cluster, {prefix + item.key: len(item.value) for item in items})
-        if self.prune or self.out or self.exclude or self.check:
+        has_ttls = any(item.ttl for item in items)
+        if self.prune or self.out or self.exclude or self.check or has_ttls:
             # Without a prefix, the keys' own folder saves reading the whole store.
             folder = "" if prefix or self.exclude else common_folder(names)
             lists = {f"{name}/".removeprefix(folder)[:-1] for name in lists}
-            keys = replace(file_source(items, folder), lists=lists, has_ttls=not origin)
+            keys = self.ttl_keys.apply(file_source(items, folder))
+            keys = replace(keys, lists=lists, has_ttls=has_ttls or not origin)
             self.run(
                 _with_export_doubt(self.plan(keys, prefix + folder), origin, set(names), prefix)
             )
             return
+        if not self.writes_all:
+            kept = cluster.call(lambda kv: kept_keys(kv, items, prefix, is_export=bool(origin)))
+            items = [item for item in items if item.key not in kept]
         if self.dry_run or not self.force:
             keys = replace(Source.of(items), lists=lists)
             plan = cluster.call(
@@ -439,7 +446,7 @@ class Import:
                 self.run(plan)
                 return
             check_plan(plan, force=False, dry_run=False)
-        items = [Item(prefix + key, value, flags) for key, value, flags in items]
+        items = [item._replace(key=prefix + item.key) for item in items]
         effect, indexes = cluster.call(lambda kv: write_all(kv, items))
         done = with_effect(f"imported {len(items)} keys", effect)
         undo = undo_of(indexes, common_folder(item.key for item in items))
@@ -454,6 +461,7 @@ class Import:
 
     def run(self, plan: Plan) -> Applied | None:
         """Check a plan. Then apply it and return the effect, or else print or save it."""
+        _check_ttls(self.cluster, plan)
         check_plan(plan, force=self.force, dry_run=self.dry_run and not self.out)
         plan = self.cluster.call(lambda kv: with_authors(kv, plan)) if plan.drift else plan
         if self.prune and plan.basis and plan.basis.is_filtered and not self.out:
@@ -499,15 +507,14 @@ def _check_pruning(names: Sequence[str], prefix: str, origin: str) -> None:
         fail(problem, code=2)
 
 
-def _check_ttls(cluster: ClusterAccess, plan: Plan, *, is_saved: bool) -> None:
-    """Exit with 2 if the plan has keys with a TTL, and is to be saved or its target is Consul."""
+def _check_ttls(cluster: ClusterAccess, plan: Plan) -> None:
+    """Exit with 2 if the plan has keys with a TTL, and its target is Consul."""
     expiring = [key for key, _, new in plan.changes if new and new.ttl]
     if not expiring:
         return
-    if is_saved or cluster.call(lambda kv: kv.requester.is_consul()):
-        target = "a saved plan" if is_saved else "Consul"
+    if cluster.call(lambda kv: kv.requester.is_consul()):
         fail(
-            f"nothing was written: {target} cannot store the TTL of {counted_keys(len(expiring))}, such "
+            f"nothing was written: Consul cannot store the TTL of {counted_keys(len(expiring))}, such "
             f"as {expiring[0]!r}; pass --ttl-keys omit or --ttl-keys permanent",
             code=2,
         )

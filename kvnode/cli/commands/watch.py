@@ -23,6 +23,7 @@ from kvnode.cli.output import (
     print_message,
 )
 from kvnode.cli.watching.prefixes import relative_items, resolve_prefix
+from kvnode.cli.watching.together import WatchTarget, read_together
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.common.formats import Item
 
@@ -174,11 +175,13 @@ def exec_(
     mode = consistency(stale)
 
     async def read(kv: KvnodeClient) -> dict[str, list[Item]]:
-        resolved = {given: await resolve_prefix(kv, given, mode) for given in prefixes}
-        return {
-            given: relative_items(literal, await kv.list(literal, consistency=mode))
-            for given, literal in resolved.items()
+        targets = {
+            given: WatchTarget(await resolve_prefix(kv, given, mode), is_prefix=True)
+            for given in prefixes
         }
+        first = {target: await target.fetch(kv, None, 0, mode) for target in targets.values()}
+        states = await read_together(kv, first, mode)
+        return {given: relative_items(t.name, states[t].results) for given, t in targets.items()}
 
     try:
         found = variables(cluster.call(read), upper=upper)
@@ -202,7 +205,7 @@ def variables(items: Mapping[str, Sequence[Item]], *, upper: bool) -> dict[bytes
     found: dict[bytes, bytes] = {}
     for prefix, group in items.items():
         keys: dict[str, str] = {}
-        for key, value, _ in group:
+        for key, value, *_ in group:
             name = _NOT_A_NAME.sub("_", key.strip("/"))
             if not name or key.endswith("/"):
                 continue  # the value of a folder

@@ -137,8 +137,8 @@ def _import(line: Line) -> int:
     prefix = line.text("prefix").rstrip("/")
     prefix += "/" if prefix else ""
     [items] = read_inputs([line.argument(0) or "-"], None, ReadOptions(environment=os.environ))
-    last_values = list({item.key: item for item in items}.values())
-    Import(Api(line).cluster, Output.text, force=True).store(last_values, prefix)
+    last_values = list({item.key: item._replace(ttl="") for item in items}.values())
+    Import(Api(line).cluster, Output.text, force=True, writes_all=True).store(last_values, prefix)
     return print_lines(f"Imported: {prefix}{item.key}" for item in items)
 
 

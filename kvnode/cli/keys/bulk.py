@@ -2,8 +2,12 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
+from kvnode.cli.concurrency import map_concurrently
+from kvnode.cli.hints import warn
 from kvnode.cli.keys.effects import Effect, effect_of, index_of, undoable_writes
 from kvnode.cli.keys.undo_hint import common_folder, print_undo_hint
 from kvnode.cli.output import print_message
@@ -11,14 +15,22 @@ from kvnode.cli.progress import progress
 from kvnode.cli.streams import is_outcome_unknown
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
+from kvnode.client.differences import is_run_marker
 from kvnode.client.durations import Moment
+from kvnode.client.listing import read_tree
 from kvnode.client.planning.sources import read_past
-from kvnode.client.results import parse_boolean, parse_pairs, parse_results
-from kvnode.client.routes import Reply, kv_path, make_query, next_after
+from kvnode.client.results import parse_boolean, parse_results
+from kvnode.client.routes import Reply, kv_path, make_query
 from kvnode.client.transactions import Transaction
 from kvnode.client.wording import with_missing_permission
 from kvnode.common.formats import Item
-from kvnode.errors import BadRequest, KvnodeError, Reason, TransactionFailed, ValueTooLarge
+from kvnode.errors import (
+    BadRequest,
+    KvnodeError,
+    PermissionDenied,
+    TransactionFailed,
+    ValueTooLarge,
+)
 
 _QUIET_KEYS_MAX: Final = 5000
 """An import of up to this many keys logs no progress, like a plan that fits one write."""
@@ -30,40 +42,15 @@ BATCHED_VALUE_BYTES_MAX: Final = 16_384
 """A larger value is sent in its own request, which avoids base64 and JSON."""
 BATCH_RESULT_BYTES_MAX: Final = 16_000
 """The server retains a result of up to 16 KiB, so such a batch can be retried after a leader change."""
-PAGE: Final = 500
 TXN_OPS_MAX: Final = 128
 TXN_BYTES_MAX: Final = 524_288
 """The default transaction limits of kvnode and Consul."""
 
 
 async def read_all(kv: KvnodeClient, prefix: str, mode: Consistency) -> Sequence[KVPair]:
-    """Return all pairs under a prefix with their TTLs, in pages if they are too large for one response."""
-
-    async def read(limit: int | None = None, after: str | None = None) -> Reply:
-        query = make_query(mode, recurse=True, ttl=True, limit=limit, after=after)
-        return await kv.requester.request(
-            "GET", kv_path(prefix), query, safe=True, allow_missing=True
-        )
-
-    try:
-        with progress("reading"):
-            return parse_pairs((await read()).items)
-    except BadRequest as error:
-        if error.reason != Reason.LIST_TOO_LARGE:
-            raise
-        print_message(f"{error}: reading page by page, so the result is not a point-in-time view")
-    total = await kv.count(prefix, consistency=mode)
-    pairs: list[KVPair] = []
-    after: str | None = None
-    with progress("reading", total) as advance:
-        while True:
-            reply = await read(PAGE, after)
-            page = parse_pairs(reply.items)
-            pairs += page
-            advance(len(page))
-            after = next_after(reply)
-            if after is None:
-                return pairs
+    """Return all pairs under a prefix with their TTLs, as they were at one index."""
+    with progress("reading"):
+        return await read_tree(kv.requester, prefix, mode)
 
 
 async def read_as_of(kv: KvnodeClient, prefix: str, as_of: Moment) -> Sequence[KVPair]:
@@ -79,6 +66,31 @@ async def read_as_of(kv: KvnodeClient, prefix: str, as_of: Moment) -> Sequence[K
             "the rest with kvnode kv rollback --recurse --dry-run"
         )
     return list(source.pairs.values())
+
+
+async def kept_keys(
+    kv: KvnodeClient, items: Sequence[Item], prefix: str, *, is_export: bool
+) -> set[str]:
+    """Return the names of the items that ``write_all`` must not write under a prefix.
+
+    These are the markers of ``lock --once-per``, and the expiring keys that an export leaves unchanged.
+    """
+    kept = {item.key for item in items if is_run_marker(item.key)}
+    if kept:
+        warn(f"skipped {prefix}{min(kept)}: it belongs to a lock")
+    if not is_export or await kv.requester.is_consul():
+        return kept
+    wanted = {prefix + item.key: item for item in items}
+    present: Sequence[KVPair | None] = ()
+    with suppress(PermissionDenied):  # a token may write keys that it may not list
+        if len(wanted) > TXN_OPS_MAX:
+            present = await read_tree(kv.requester, common_folder(wanted))
+        else:
+            present = await map_concurrently(partial(kv.get, ttl=True), wanted)
+    for pair in present:
+        if pair and pair.ttl and (item := wanted.get(pair.key)):
+            kept.update([item.key] if (pair.value, pair.flags) == (item.value, item.flags) else ())
+    return kept
 
 
 class Written(NamedTuple):

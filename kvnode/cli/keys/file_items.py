@@ -12,7 +12,7 @@ from kvnode.cli.output import fail, print_message
 from kvnode.cli.progress import progress
 from kvnode.common.formats import FileFormat, Item, read
 from kvnode.common.formats.folders import read_folder
-from kvnode.common.formats.inputs import check_scopes
+from kvnode.common.formats.inputs import check_scopes, read_layers
 from kvnode.common.formats.options import ReadOptions
 from kvnode.common.paths import exists, is_directory
 
@@ -27,8 +27,10 @@ def read_inputs(
     The keys under ``prefix`` must not conflict between the namespaces and partitions of the exports. Within
     one of those, a later argument overrides an earlier one.
     """
-    inputs = [_read_items(given, form, options) for given in arguments]
     try:
+        inputs = read_layers(
+            arguments, lambda given, own: _read_items(given, form, own), replace(options, warn=warn)
+        )
         if warning := check_scopes(inputs, prefix):
             warn(warning)
     except ValueError as error:

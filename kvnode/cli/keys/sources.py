@@ -20,7 +20,7 @@ from kvnode.cli.output import fail
 from kvnode.cli.progress import progress
 from kvnode.client import ClientTls, KVPair, Source
 from kvnode.common.formats import Item
-from kvnode.common.formats.consul import Export
+from kvnode.common.formats.consul import Export, knows_ttls
 from kvnode.common.formats.options import ReadOptions
 from kvnode.errors import BadArchive, PermissionDenied
 from kvnode.server.api.backup.encryption import START_BYTES, is_encrypted
@@ -180,9 +180,11 @@ def file_source(items: Sequence[Item], prefix: str = "") -> Source:
     """Return the items of a file that are under a prefix."""
     is_export = isinstance(items, Export)
     source = (Source if is_export else _ConfigurationFile).of(
-        (key[len(prefix) :], value, flags) for key, value, flags in items if key.startswith(prefix)
+        (key[len(prefix) :], value, flags, ttl)
+        for key, value, flags, ttl in items
+        if key.startswith(prefix)
     )
-    return replace(source, has_ttls=not is_export)
+    return replace(source, has_ttls=knows_ttls(items))
 
 
 def _is_archive(name: str) -> bool:

@@ -1,22 +1,18 @@
-"""Follows many single keys over few connections: by listing their folders, or else by polling them."""
+"""Follows many single keys over few connections, by listing their folders."""
 
 import json
 import os.path
 import time
 from collections import deque
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable
 from typing import Final
 
-from kvnode.cli.concurrency import map_concurrently
+from kvnode.cli.watching.together import Pairs, changed_pairs
 from kvnode.client import KvnodeClient
 from kvnode.client.origin import number_in
-from kvnode.client.results import KVPair, parse_pairs, parse_results
+from kvnode.client.results import KVPair, parse_pairs
 from kvnode.client.routes import Reply, blocking_query, kv_path, make_query, next_after
-from kvnode.client.transactions import Transaction
-from kvnode.errors import BadRequest, NotNow, TransactionFailed
-
-Pairs = Mapping[str, KVPair | None]
-"""The pair of each key, or None if the key does not exist."""
+from kvnode.errors import BadRequest
 
 GROUPS_MAX: Final = 32
 _OTHER_KEYS_MAX: Final = 1000
@@ -25,9 +21,6 @@ _OTHER_BYTES_MAX: Final = 128 * 1024
 _BUSY_WAKEUPS: Final = 20
 _BUSY_S: Final = 20.0
 """A folder is busy if unrelated changes cause ``_BUSY_WAKEUPS`` listings within this time."""
-_OPERATIONS_MAX: Final = 64
-"""Consul's limit for a transaction."""
-_ATTEMPTS_MAX: Final = 20
 
 
 def group_keys(keys: Collection[str]) -> list[frozenset[str]]:
@@ -96,7 +89,7 @@ class Listing:
             PermissionDenied: A key is hidden.
         """
         doubtful = [key for key in self._keys if not pairs[key] and (known[key] or self._is_idle)]
-        if await _outdated(self._kv, pairs, doubtful):
+        if await changed_pairs(self._kv, {key: pairs[key] for key in doubtful}):
             self._index = None
         return self._index is not None
 
@@ -118,60 +111,3 @@ class Listing:
         wakeups = self._idle_wakeups
         wakeups.append(time.monotonic())
         return len(wakeups) == _BUSY_WAKEUPS and wakeups[-1] - wakeups[0] < _BUSY_S
-
-
-async def poll_keys(kv: KvnodeClient, known: Pairs) -> Pairs:
-    """Return the pairs as they were at one moment. This needs only read access to the keys themselves.
-
-    Changed keys are read again until a check confirms all pairs. Each was then read before the check began,
-    and was still current afterwards, so none holds half of a transaction.
-
-    Raises:
-        NotNow: The keys did not stop changing.
-    """
-    pairs = dict(known)
-    changed: set[str] = set()
-    for _ in range(_ATTEMPTS_MAX):
-        # The keys that have changed come first, which leaves them the least time to change again.
-        outdated = await _outdated(kv, pairs, list(changed)) or await _outdated(
-            kv, pairs, [key for key in pairs if key not in changed]
-        )
-        if not outdated:
-            return pairs
-        changed.update(outdated)
-        pairs.update(zip(outdated, await map_concurrently(kv.get, outdated), strict=True))
-    raise NotNow("the watched keys change too often to be read consistently")
-
-
-async def _outdated(kv: KvnodeClient, pairs: Pairs, keys: Sequence[str]) -> list[str]:
-    """Return those of ``keys`` whose pairs are no longer current."""
-    outdated = []
-    for start in range(0, len(keys), _OPERATIONS_MAX):
-        batch = keys[start : start + _OPERATIONS_MAX]
-        if not await _is_confirmed(kv, pairs, batch):
-            current = await map_concurrently(kv.get, batch)
-            outdated += [key for key, now in zip(batch, current, strict=True) if now != pairs[key]]
-    return outdated
-
-
-async def _is_confirmed(kv: KvnodeClient, pairs: Pairs, keys: Sequence[str]) -> bool:
-    """Whether a read-only transaction, which transfers no values, shows that the pairs are current."""
-    transaction = Transaction(
-        lambda body: kv.requester.request("PUT", "/v1/txn", body=body, safe=True)
-    )
-    missing = {position for position, key in enumerate(keys) if pairs[key] is None}
-    try:
-        for key in keys:
-            if pair := pairs[key]:
-                transaction.check(key, pair.modify_index)
-            else:
-                transaction.get(key)  # Consul requires write access for check-not-exists
-        parse_results((await transaction.commit()).body)
-    except TransactionFailed as error:
-        failures = dict(error.failures)
-        return failures.keys() == missing and all(
-            message.endswith("doesn't exist") for message in failures.values()
-        )
-    except BadRequest:  # for example, a proxy allows only GET
-        return False
-    return not missing

@@ -15,18 +15,24 @@ from kvnode.cli.output import print_message
 from kvnode.cli.watching.key_groups import (
     GROUPS_MAX,
     Listing,
-    Pairs,
     group_keys,
-    poll_keys,
     shared_prefix,
 )
 from kvnode.cli.watching.prefixes import narrow_to_folder, relative_items, resolve_prefix
+from kvnode.cli.watching.together import (
+    ATTEMPTS_MAX,
+    TOO_BUSY,
+    Pairs,
+    State,
+    WatchTarget,
+    changed_pairs,
+    read_together,
+)
 from kvnode.client import KvnodeClient
 from kvnode.client.catalog_results import parse_instances
 from kvnode.client.concurrency import runtime
 from kvnode.client.origin import number_in
-from kvnode.client.results import parse_pairs
-from kvnode.client.routes import blocking_query, kv_path, make_query, path_segment
+from kvnode.client.routes import blocking_query, make_query, path_segment
 from kvnode.common.formats import Item
 from kvnode.common.net.backoff import Backoff
 from kvnode.common.scheduling.tasks import cancel_all, running
@@ -66,32 +72,6 @@ def _require_open_files(queries: int) -> None:
         )
 
 
-class _State(NamedTuple):
-    results: Sequence[Any]
-    content: object
-    """The part of the results whose change is reported."""
-    at: int
-    """The index of the response."""
-
-
-class WatchTarget(NamedTuple):
-    """A key, or a literal key prefix. Its results are pairs."""
-
-    name: str
-    is_prefix: bool
-
-    async def fetch(self, kv: KvnodeClient, index: int | None, wait_s: float) -> _State:
-        """Read the pairs; with ``index``, as a blocking query."""
-        blocking, wait_s = blocking_query(index, wait_s)
-        query = make_query(recurse=self.is_prefix) + blocking
-        reply = await kv.requester.request(
-            "GET", kv_path(self.name), query, safe=True, wait_s=wait_s, allow_missing=True
-        )
-        pairs = parse_pairs(reply.items)
-        values = {pair.key: pair.value for pair in pairs}
-        return _State(pairs, values, number_in(reply.headers, "X-Consul-Index"))
-
-
 class ServiceTarget(NamedTuple):
     """A service, optionally limited to a tag and to healthy instances. Its results are instances."""
 
@@ -99,7 +79,7 @@ class ServiceTarget(NamedTuple):
     tag: str
     passing: bool
 
-    async def fetch(self, kv: KvnodeClient, index: int | None, wait_s: float) -> _State:
+    async def fetch(self, kv: KvnodeClient, index: int | None, wait_s: float) -> State:
         """Read the instances; with ``index``, as a blocking query."""
         blocking, wait_s = blocking_query(index, wait_s)
         path = f"/v1/health/service/{path_segment(self.name, 'service name')}"
@@ -110,7 +90,7 @@ class ServiceTarget(NamedTuple):
                 f"Permission denied: reading the service {self.name!r} requires {lacks}"
             )
         instances = parse_instances(reply.body)
-        return _State(instances, instances, number_in(reply.headers, "X-Consul-Index"))
+        return State(instances, instances, number_in(reply.headers, "X-Consul-Index"))
 
 
 Target = WatchTarget | ServiceTarget
@@ -137,20 +117,19 @@ class KeyWatcher:
     def __init__(self, kv: KvnodeClient, *, lasting: bool) -> None:
         self._kv = kv
         self._lasting = lasting
-        self._known: dict[Target, _State] = {}
+        self._known: dict[Target, State] = {}
         self._prefixes: dict[str, tuple[WatchTarget, str]] = {}
         """The target and the literal prefix for each prefix as the user gave it. A folder stays a folder."""
         self._used: set[Target] = set()
         """The targets that were read since the last ``forget_unused``."""
         self._followers: dict[_Query, asyncio.Task[None]] = {}
-        self._behind: set[_Query] = set()
-        """The groups without a confirmed listing, which may lack their part of a transaction."""
-        self._caught_up = asyncio.Event()
+        self._confirmed: set[WatchTarget] = set()
+        """The targets whose known states existed together."""
         self._polled: set[str] = set()
         self._reread_at = time.monotonic() + WAIT_S
         self._unlistable: set[str] = set()
         """The prefixes whose keys are polled, because a ``Listing`` has given up."""
-        self._latest: dict[Target, _State] = {}
+        self._latest: dict[Target, State] = {}
         """The newest state of each target, which ``changed`` makes visible."""
         self._has_news = False
         self._successes = 0
@@ -202,6 +181,47 @@ class KeyWatcher:
         self._prefixes[prefix] = target, narrow_to_folder(literal, pairs)
         return relative_items(literal, pairs)
 
+    async def consistently[T](self, compute: Callable[[], Awaitable[T]]) -> T:
+        """Return the result of ``compute``, or raise its ``ValueError``, for a state that the keys had.
+
+        It reads through this watcher, and is repeated if its reads have seen different states.
+        """
+
+        async def attempt() -> T:
+            for _ in range(ATTEMPTS_MAX):
+                self._used = set()
+                try:
+                    result = await compute()
+                except ValueError:
+                    if await self._confirm():
+                        raise
+                else:
+                    if await self._confirm():
+                        return result
+            raise NotNow(TOO_BUSY)
+
+        return await self._retrying(attempt)
+
+    async def _confirm(self) -> bool:
+        """Give the keys in use a state that existed, and return whether they had it already."""
+        used = {target for target in self._used if isinstance(target, WatchTarget)}
+        if used <= self._confirmed:
+            return True
+        # Earlier attempts count too, because the value of one key may select the next.
+        earlier = {target: self._known[target] for target in used | self._confirmed}
+        latest = dict(self._latest)
+        states = await read_together(self._kv, earlier)
+        self._confirmed = set(states)
+        for target, state in states.items():
+            if state is earlier[target]:
+                continue
+            self._known[target] = state
+            if self._latest[target] is latest[target]:
+                self._latest[target] = state
+            elif self._latest[target].content != state.content:  # either may be the newer one
+                self._has_news = True
+        return all(states[target].content == earlier[target].content for target in used)
+
     async def changed(self) -> None:
         """Wait until a watched value or instance changes, or one is added or deleted.
 
@@ -219,7 +239,9 @@ class KeyWatcher:
                 for task in done:
                     task.result()
         self._hangup.clear()
-        self._known |= self._latest
+        if self._has_news:
+            self._known |= self._latest
+            self._confirmed.clear()
         self._has_news = False
 
     async def forget_unused(self) -> None:
@@ -227,6 +249,7 @@ class KeyWatcher:
         unused, self._used = self._known.keys() - self._used, set()
         groups = [query for query in self._followers if isinstance(query, frozenset)]
         await self._stop([*unused, *(g for g in groups if not unused.isdisjoint(map(_key, g)))])
+        self._confirmed -= unused
         for target in unused:
             del self._known[target], self._latest[target]
 
@@ -238,7 +261,6 @@ class KeyWatcher:
         stopped = self._followers.keys() & queries
         await cancel_all([self._followers.pop(query) for query in stopped])
         self._failing -= stopped
-        self._behind -= stopped
 
     async def _assign_queries(self) -> None:
         """Make sure that each target has one blocking query, or else is polled."""
@@ -257,7 +279,6 @@ class KeyWatcher:
         await self._stop(self._followers.keys() - queries)
         for query in queries - self._followers.keys():
             if isinstance(query, frozenset):
-                self._behind.add(query)
                 self._followers[query] = asyncio.create_task(self._follow_group(query))
             else:
                 self._followers[query] = asyncio.create_task(self._follow(query))
@@ -268,25 +289,10 @@ class KeyWatcher:
                 async with asyncio.timeout(POLL_S):
                     await self._next_arrival()
             await self._poll()
-        deadline = time.monotonic() + SETTLE_MAX_S
-        while True:
-            await self._quiet(deadline)
-            self._arrival.clear()
-            while self._behind:
-                self._caught_up.clear()
-                await self._caught_up.wait()
-            # The polled keys may hold the rest of a transaction, or the first part of another one.
-            await self._poll()
-            if not self._behind and (not self._arrival.is_set() or time.monotonic() >= deadline):
-                return
-
-    async def _quiet(self, deadline: float) -> None:
         with suppress(TimeoutError):
-            async with asyncio.timeout(deadline - time.monotonic()):
+            async with asyncio.timeout(SETTLE_MAX_S):
                 while True:
-                    # A query that waits for its retry may have missed its part of a transaction.
-                    resumed_at = max(self._retry_at, self._kv.requester.paused_until)
-                    async with asyncio.timeout(max(0, resumed_at - time.monotonic()) + SETTLE_S):
+                    async with asyncio.timeout(SETTLE_S):
                         await self._next_arrival()
 
     async def _next_arrival(self) -> None:
@@ -304,18 +310,10 @@ class KeyWatcher:
         while pairs := await self._persisting(
             keys, lambda: listing.next(self._pairs(keys), WAIT_S)
         ):
-            self._behind.add(keys)
             if await self._persisting(keys, partial(listing.confirm, self._pairs(keys), pairs)):
                 self._note_pairs(pairs)
-                self._note_caught_up(keys)
         self._unlistable.add(shared_prefix(keys))
         self._polled |= keys
-        self._arrival.set()  # a running poll lacks these keys
-        self._note_caught_up(keys)
-
-    def _note_caught_up(self, keys: frozenset[str]) -> None:
-        self._behind.discard(keys)
-        self._caught_up.set()
 
     async def _poll(self) -> None:
         if self._polled:
@@ -324,8 +322,8 @@ class KeyWatcher:
                 # A poll compares only indexes, which a recreated cluster can repeat with other values.
                 known = dict.fromkeys(known)
                 self._reread_at = time.monotonic() + WAIT_S
-            poll = partial(poll_keys, self._kv, known)
-            self._note_pairs(await self._persisting(poll_keys, poll))
+            poll = partial(changed_pairs, self._kv, known)
+            self._note_pairs({**known, **await self._persisting(changed_pairs, poll)})
 
     def _pairs(self, keys: Iterable[str]) -> Pairs:
         return {key: next(iter(self._latest[_key(key)].results), None) for key in keys}
@@ -333,10 +331,9 @@ class KeyWatcher:
     def _note_pairs(self, pairs: Pairs) -> None:
         for key, pair in pairs.items():
             at = self._latest[_key(key)].at
-            state = _State([pair], {key: pair.value}, at) if pair else _State([], {}, at)
-            self._note_state(_key(key), state)
+            self._note_state(_key(key), State.of([pair] if pair else [], at))
 
-    def _note_state(self, target: Target, state: _State) -> None:
+    def _note_state(self, target: Target, state: State) -> None:
         if state.content != self._latest[target].content:
             self._has_news = True
             self._arrival.set()

@@ -13,7 +13,8 @@ from typing import Any, ClassVar, Final
 import jinja2
 from jinja2.bccache import Bucket
 
-from kvnode.cli.watching.key_watcher import KeyWatcher, ServiceTarget, WatchTarget
+from kvnode.cli.watching.key_watcher import KeyWatcher, ServiceTarget
+from kvnode.cli.watching.together import WatchTarget
 from kvnode.client.concurrency import runtime
 from kvnode.client.concurrency.background import call_in_thread
 from kvnode.client.concurrency.scope import CancelScope
@@ -39,7 +40,9 @@ async def render_template(template: Path, watcher: KeyWatcher) -> str:
     )
     # A thread waits for the reads, because in Jinja2's async mode ``sort`` fails after ``map``.
     try:
-        text = await runtime.result(call_in_thread(lambda: _render(template, environment)))
+        text = await watcher.consistently(
+            lambda: runtime.result(call_in_thread(lambda: _render(template, environment)))
+        )
     finally:
         scope.cancel()
     await watcher.forget_unused()

@@ -77,8 +77,6 @@ class Requester:
         """Returns why an embedded node has stopped permanently, which ends all retries."""
         self._idempotent = idempotent
         self._detecting = runtime.OneAtATime()
-        self.paused_until = 0.0
-        """The monotonic time by which all requests that wait for a retry are sent again."""
         self._logs_retries = True
         self._is_plain = False
         self._is_address_unverified = False
@@ -279,15 +277,11 @@ class Requester:
                 self._log_outage(
                     error, time.monotonic() + pause_s - started, deadline - time.monotonic()
                 )
-                await self._pause(pause_s)
+                await runtime.sleep(pause_s)
                 # aiohttp would treat a timeout of 0 or less as no limit
                 if time.monotonic() >= deadline:
                     raise
                 query = _shorten_wait(first_query, wait_s, time.monotonic() - started)
-
-    async def _pause(self, pause_s: float) -> None:
-        self.paused_until = max(self.paused_until, time.monotonic() + pause_s)
-        await runtime.sleep(pause_s)
 
     def _note_success(self, number: int, reply: Reply) -> None:
         if reply.headers.get("X-Consul-KnownLeader") == "false":

@@ -35,11 +35,11 @@ class SavedChange(NamedTuple):
     """The new value in base64. None deletes the key."""
     flags: int
 
-    def new_pair(self, key: str) -> KVPair | None:
+    def new_pair(self, key: str, ttl: str = "") -> KVPair | None:
         """Return the planned state."""
         if self.value is None:
             return None
-        return Source.of([(key, b64decode(self.value, validate=True), self.flags)]).pairs[key]
+        return Source.of([(key, b64decode(self.value, validate=True), self.flags, ttl)]).pairs[key]
 
 
 def digest_of(pair: KVPair | None) -> str:
@@ -68,6 +68,8 @@ class SavedPlan:
     """Random, because the ID is public and could otherwise confirm a guess at a value."""
     unmatched: list[str] = field(default_factory=list)
     """The names in ``excluded`` that selected no key."""
+    ttls: Mapping[str, str] = field(default_factory=dict)
+    """The TTLs of the keys in ``changes`` that get one."""
     is_filtered: bool = False
     """Whether the plan prunes, and ACLs may have hidden keys from it."""
     marks: list[str] = field(default_factory=list)
@@ -76,8 +78,6 @@ class SavedPlan:
     @classmethod
     def of(cls, plan: Plan, basis: Basis, cluster: str) -> SavedPlan:
         """Convert a result of ``KvnodeClient.plan``, or raise ``BadPlan``."""
-        if expiring := next((key for key, _, new in plan.changes if new and new.ttl), None):
-            raise BadPlan(f"a saved plan cannot set a TTL, as for {expiring!r}; exclude such keys")
         for name in (basis.prefix, *(change.key for change in plan.changes)):
             if name.encode(errors="replace").decode() != name:
                 raise BadPlan(f"a saved plan cannot have {name!r}, because it is not valid UTF-8")
@@ -102,6 +102,7 @@ class SavedPlan:
             gaps=dict(plan.gaps),
             salt=secrets.token_hex(16),
             unmatched=list(basis.exclusions.unmatched),
+            ttls={key: new.ttl for key, _, new in plan.changes if new and new.ttl},
             is_filtered=basis.is_filtered and basis.prune,
             marks=sorted(plan.marks.names),
         )
@@ -126,7 +127,7 @@ class SavedPlan:
         changes = self.changes.values()
         texts = [self.cluster, self.prefix, self.salt, *self.excluded, *self.unmatched, *self.marks]
         texts += [each.digest for each in changes]
-        for mapping in (self.equal, self.skipped, self.gaps):
+        for mapping in (self.equal, self.skipped, self.gaps, self.ttls):
             texts += mapping.values()
         numbers = [self.index, *(n for each in changes for n in (each.modify_index, each.flags))]
         for key, change in self.changes.items():
@@ -166,7 +167,7 @@ class SavedPlan:
 
     def _body(self) -> bytes:
         # A file of 0.10.0 lacks these fields, and must keep its ID.
-        later = ("unmatched", "is_filtered", "marks")
+        later = ("unmatched", "is_filtered", "marks", "ttls")
         fields = {name: value for name, value in asdict(self).items() if value or name not in later}
         return json.dumps(fields, separators=(",", ":")).encode() + b"\n"
 
@@ -175,10 +176,13 @@ class SavedPlan:
         """The keys and folders that the plan leaves alone."""
         return Exclusions(self.prefix, self.excluded, self.unmatched)
 
+    def new_pair(self, key: str) -> KVPair | None:
+        """Return the planned state of a key in ``changes``."""
+        return self.changes[key].new_pair(key, self.ttls.get(key, ""))
+
     def is_in_place(self, key: str, pair: KVPair | None) -> bool:
         """Whether the plan changes a key, and ``pair`` is the planned state."""
-        change = self.changes.get(key)
-        return change is not None and digest_of(change.new_pair(key)) == digest_of(pair)
+        return key in self.changes and digest_of(self.new_pair(key)) == digest_of(pair)
 
     def stale_keys(self, present: Mapping[str, KVPair]) -> list[str]:
         """Return the keys whose state contradicts what the reviewer was shown.

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from kvnode.client.differences import ERASED, TRIMMED, TRIMMED_KEYS, Source
 from kvnode.client.durations import Moment, moment_parameter
+from kvnode.client.listing import read_tree
 from kvnode.client.network.optional_routes import read_optional
 from kvnode.client.network.requester import Requester
 from kvnode.client.origin import number_in
@@ -18,8 +19,6 @@ HIDDEN: Final = "ACLs may hide keys from the token"
 RENAMED: Final = "its name may not be valid UTF-8"
 _GLOBAL_MANAGEMENT: Final = "00000000-0000-0000-0000-000000000001"
 _PAST_PAGE: Final = 10_000
-_WHOLE: Final = 2**32
-"""A limit with which a page ends only at the server's size limit, so that most reads are one snapshot."""
 
 
 def parse_state(item: dict[str, Any] | None) -> KVPair | str | None:
@@ -32,21 +31,15 @@ def parse_state(item: dict[str, Any] | None) -> KVPair | str | None:
 
 
 async def read_present(requester: Requester, prefix: str) -> Source:
-    """Read the keys that the token can see now."""
-    pairs, missing, after = {}, {}, None
-    while True:
-        query = make_query(recurse=True, ttl=True, limit=_WHOLE, after=after)
-        reply = await requester.request(
-            "GET", kv_path(prefix), query, safe=True, allow_missing=True
-        )
-        for pair in parse_pairs(reply.items):
-            # JSON replaces invalid bytes, so such a name may not be the key's.
-            if "\ufffd" in pair.key and await read_key(requester, pair.key) != pair:
-                missing[pair.key[len(prefix) :]] = RENAMED
-            else:
-                pairs[pair.key[len(prefix) :]] = pair
-        if (after := next_after(reply)) is None:
-            return Source(prefix=prefix, pairs=pairs, missing=missing)
+    """Read the keys that the token can see now, at one index."""
+    pairs, missing = {}, {}
+    for pair in await read_tree(requester, prefix):
+        # JSON replaces invalid bytes, so such a name may not be the key's.
+        if "\ufffd" in pair.key and await read_key(requester, pair.key) != pair:
+            missing[pair.key[len(prefix) :]] = RENAMED
+        else:
+            pairs[pair.key[len(prefix) :]] = pair
+    return Source(prefix=prefix, pairs=pairs, missing=missing)
 
 
 async def read_key(requester: Requester, key: str) -> KVPair | None:

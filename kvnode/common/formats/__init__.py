@@ -7,7 +7,7 @@ mapping, as in YAML, TOML and JSON: ``app: {port: 80}`` is the key ``app/port``.
 - ``consul.py`` handles Consul's JSON export, ``manifests.py`` ConfigMaps and Secrets, and ``folders.py`` a
   directory with one file per key. Each other format has a module of its name.
 - ``trees.py`` converts between trees and keys, ``names.py`` escapes names, and ``options.py`` holds the
-  user's choices.
+  user's choices. ``inputs.py`` reads several layers, and ``spellings.py`` compares their names.
 
 Invariants:
 

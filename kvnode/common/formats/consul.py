@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from kvnode.common.formats.items import Item
 from kvnode.common.gocompat.go_json import UINT64_MAX, JsonFields, load_file
+from kvnode.common.gocompat.go_text import format_duration, parse_duration_ns
 from kvnode.common.gocompat.scopes import scope_name
 
 _FIELDS: Final = frozenset({
@@ -26,6 +27,11 @@ class Export(list[Item]):
 
     scoped: Sequence[tuple[str, Item]] = ()
     """Every entry with its scope, including repeated keys. Empty unless an entry names its scope."""
+
+
+def knows_ttls(items: Sequence[Item]) -> bool:
+    """Whether the items without a TTL are permanent. An export without any may come from Consul."""
+    return not isinstance(items, Export) or any(item.ttl for item in items)
 
 
 def is_entry(document: Any) -> bool:
@@ -93,15 +99,20 @@ def _item(row: Any, at: int) -> Item:
     except ValueError as error:
         raise ValueError(f"{key}: flags must be an integer from 0 to 2^64-1") from error
     try:
-        return Item(fields.text("key"), fields.base64(name), flags)
+        ttl = format_duration(parse_duration_ns(given)) if (given := fields.text("ttl")) else ""
+    except ValueError as error:
+        raise ValueError(f'{key}: ttl must be a duration such as "30s"') from error
+    try:
+        return Item(fields.text("key"), fields.base64(name), flags, ttl)
     except ValueError as error:
         raise ValueError(f"{key}: the value is not valid base64") from error
 
 
 def dump(items: Sequence[Item]) -> bytes:
-    """Write an export as ``consul kv export`` does."""
+    """Write an export as ``consul kv export`` does. Consul's import ignores the added field ``ttl``."""
     rows = [
         {"key": item.key, "flags": item.flags, "value": base64.b64encode(item.value).decode()}
+        | ({"ttl": item.ttl} if item.ttl else {})
         for item in items
     ]
     return json.dumps(rows, indent="\t", ensure_ascii=False).encode() + b"\n"

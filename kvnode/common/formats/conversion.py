@@ -24,6 +24,7 @@ from kvnode.common.formats import (
 from kvnode.common.formats.items import Item, text_item
 from kvnode.common.formats.names import is_addressable
 from kvnode.common.formats.options import AmbiguousInput, ReadOptions, Variables
+from kvnode.common.formats.spellings import check_spellings
 from kvnode.common.limits import DOCUMENT
 from kvnode.common.text.decoding import decode_text
 
@@ -61,6 +62,7 @@ _HEADER: Final = re.compile(r"\[\[?[^\[\]{},]+\]\]?[ \t]*([;#].*)?(\n|$)")
 _COLON: Final = re.compile(r"^[^\n=#;!\[]*:([ \t]|$)", re.MULTILINE)
 """A ``name: value`` line, which indicates YAML unless the file begins with a section header."""
 _EXPORT: Final = re.compile(r"\s*\[\s*\{")
+_PLAIN_EXPORT: Final = re.compile(_EXPORT.pattern.encode())
 _NO_OPTIONS: Final = ReadOptions()
 
 
@@ -88,6 +90,9 @@ def read(
         return consul.parse(content)
     is_tree = form in TREE_FORMATS
     form = form or _format_of(PurePath(name).name.lower())
+    if form in (None, FileFormat.json) and _PLAIN_EXPORT.match(content):
+        with suppress(ValueError):  # this saves several copies of a large file
+            return consul.parse(content)
     text = decode_text(content)
     if not _EXPORT.match(text):
         DOCUMENT.check(len(content))
@@ -162,7 +167,10 @@ def _read_documents(
         return manifests.parse(documents)
     if not all(isinstance(document, dict) for document in documents):
         raise ValueError("expected a mapping at the top level")
-    return trees.flatten(reduce(trees.merge, documents, {}))
+    merged = trees.flatten(reduce(trees.merge, documents, {}))
+    if len(documents) > 1 and not options.force:
+        check_spellings(merged, [trees.flatten(document) for document in documents])
+    return merged
 
 
 _LINE_READERS: Final[Mapping[FileFormat, Callable[[str, ReadOptions], list[Item]]]] = {

@@ -1,6 +1,6 @@
 """Reads and combines the inputs of an import, for the command line and the Python client."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import repeat
 from pathlib import Path
@@ -9,10 +9,40 @@ from kvnode.common.formats.consul import Export
 from kvnode.common.formats.conversion import FileFormat, read
 from kvnode.common.formats.folders import read_folder
 from kvnode.common.formats.items import Item
-from kvnode.common.formats.options import ReadOptions
+from kvnode.common.formats.options import ReadOptions, Variables
+from kvnode.common.formats.spellings import check_spellings
+from kvnode.common.formats.trees import combine
 from kvnode.common.gocompat.scopes import DEFAULT_SCOPE, MergedScopes, require_mergeable
 from kvnode.common.limits import INPUT_FILE, LimitError
 from kvnode.common.paths import is_directory
+
+
+def read_layers[T](
+    names: Sequence[T], read_one: Callable[[T, ReadOptions], Sequence[Item]], options: ReadOptions
+) -> list[Sequence[Item]]:
+    """Return the items of each input. As in a shell, a layer sees the variables of the earlier ones.
+
+    Raises:
+        ValueError: No layer has the chosen documents, or two spell one setting differently.
+    """
+    if len(names) == 1:
+        return [read_one(names[0], options)]
+    counts: list[int] = []
+    environment = dict(options.environment)
+    layered = replace(options, environment=environment, document_counts=counts)
+    layers = []
+    for name in names:
+        layers.append(items := read_one(name, layered))
+        if not items:
+            options.warn(f"{name} has no keys, so it overrides nothing")
+        if options.variables is Variables.expand:
+            environment |= {item.key: item.value.decode(errors="surrogateescape") for item in items}
+    if max(counts, default=None) in (0, 1):
+        options.select(range(max(counts)))  # raises if a later document was chosen
+    files = [items for items in layers if not isinstance(items, Export)]
+    if len(files) > 1 and not options.force:
+        check_spellings(combine(files), files)
+    return layers
 
 
 def read_path(path: Path, form: FileFormat | None, options: ReadOptions) -> Sequence[Item]:

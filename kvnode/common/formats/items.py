@@ -13,6 +13,8 @@ class Item(NamedTuple):
     value: bytes
     flags: int = 0
     """From Consul's JSON format, or the ``trees.Shape`` of a key that needs one."""
+    ttl: str = ""
+    """A duration such as ``30s``. Only an export has it."""
 
 
 def within_limit(items: Iterable[Item]) -> Iterator[Item]:

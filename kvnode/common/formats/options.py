@@ -37,6 +37,10 @@ class ReadOptions:
     ini_dialect: IniDialect | None = None
     warn: Callable[[str], object] = lambda _message: None
     """Receives a message, without values, for each place that could also be read differently."""
+    force: bool = False
+    """Whether layers may spell one setting in two ways."""
+    document_counts: list[int] | None = None
+    """For several files, receives the number of documents of each. A single one is then always chosen."""
 
     def select[T](self, documents: Sequence[T]) -> Sequence[T]:
         """Return the chosen documents of a file, in the order in which they are merged.
@@ -45,7 +49,10 @@ class ReadOptions:
             ValueError: There are several and none was chosen, or a chosen one does not exist.
         """
         choice = self.documents.strip().lower()
-        if choice == "all" or (not choice and len(documents) <= 1):
+        if self.document_counts is not None:
+            self.document_counts.append(len(documents))
+        is_optional = not choice or self.document_counts is not None
+        if choice == "all" or (is_optional and len(documents) <= 1):
             return documents
         if not choice:
             raise AmbiguousInput(

@@ -4,12 +4,14 @@ In ``tomllib``, the cost of a dotted key is quadratic in its length, and each of
 """
 
 import re
+import sys
 import tomllib
 from collections.abc import Callable
 from typing import Any, Final
 
 from kvnode.common.limits import DOCUMENT_NODES, TOML_KEY_PARTS
 
+_VERSION: Final = "1.1" if sys.version_info >= (3, 15) else "1.0 (1.1 is not supported)"
 _STRING_OR_COMMENT: Final = re.compile(
     r"""
       \"\"\" (?: [^"\\] | \\. | "(?!"") )*+ "{0,5}
@@ -38,7 +40,10 @@ def parse_toml(text: str, parse_float: Callable[[str], Any] = float) -> dict[str
         TOML_KEY_PARTS.check(dots + 1)
         nodes += max(1, dots, part.count("[") + part.count("{"))  # a float has one dot
         DOCUMENT_NODES.check_partial(nodes)
-    return tomllib.loads(text, parse_float=parse_float)
+    try:
+        return tomllib.loads(text, parse_float=parse_float)
+    except tomllib.TOMLDecodeError as error:
+        raise ValueError(f"not TOML {_VERSION}: {error}") from None
 
 
 def _placeholder(match: re.Match[str]) -> str:

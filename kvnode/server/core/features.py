@@ -109,3 +109,5 @@ class Feature(Enum):
     """Keys and folders can be marked as sensitive, and copies inherit the marks."""
     APPLIED_KEYS = 9
     """The store records the keys of each apply, so that a plan detects drift."""
+    PLAN_TTLS = 9
+    """The writes of a saved plan may have TTLs."""

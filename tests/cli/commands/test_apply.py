@@ -218,13 +218,11 @@ def test_cluster_restored_from_a_backup_is_another_cluster(cli: Admin, tmp_path:
             client.request("PUT", "/plan", body=json.dumps(body).encode())
 
 
-def test_plan_that_cannot_be_atomic_is_not_saved(cli: Admin, kv: SyncKvnodeClient) -> None:
+def test_plan_that_cannot_be_atomic_is_not_saved(cli: Admin) -> None:
     Path("many.env").write_text("".join(f"K{number}=1\n" for number in range(5001)))
     assert "5001 changes, and the limit is 5000" in cli("kv import --out a.plan many.env", 2).stderr
     large = " ".join(f"k{number}={'x' * 400_000}" for number in range(9))
     assert "too large to be applied atomically" in cli(f"kv import --out a.plan {large}", 2).stderr
-    kv.put("beat/a", "1", ttl_s=3600)
-    assert "--ttl-keys" in cli("kv import --from beat/ --prefix b/ --out a.plan", 2).stderr
     assert not Path("a.plan").exists()
 
 

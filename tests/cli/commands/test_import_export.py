@@ -152,13 +152,13 @@ ENTRY = '{"LockIndex":0,"Key":"a","Flags":42,"Value":"eA==","CreateIndex":13,"Mo
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32"])
 def test_export_variants_and_encodings_are_accepted(document: str, encoding: str) -> None:
     """Field names are case-insensitive, base64 may be wrapped, and PowerShell saves UTF-16."""
-    assert parse(f"\r\n{document}\r\n".encode(encoding)) == [("a", b"x", 42)]
+    assert parse(f"\r\n{document}\r\n".encode(encoding)) == [("a", b"x", 42, "")]
 
 
 def test_empty_value_must_be_explicit() -> None:
     assert parse(b'[{"key":"a","flags":null,"value":null},{"key":"b","value":""}]') == [
-        ("a", b"", 0),
-        ("b", b"", 0),
+        ("a", b"", 0, ""),
+        ("b", b"", 0, ""),
     ]
     with pytest.raises(ValueError, match="b: missing value"):
         parse(b'[{"key":"b","flags":7}]')

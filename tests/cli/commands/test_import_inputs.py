@@ -143,3 +143,61 @@ def test_input_within_its_limit_but_beyond_the_memory_names_the_cause(cluster_of
     (tmp_path / "export.json").write_text(f"[{rows}]")
     done = _run_in_memory(400 << 20, "kv import export.json", tmp_path, cluster_of_one)
     assert (done.returncode, done.stderr.partition(";")[0]) == (1, "kvnode: out of memory")
+
+
+DEV = ("base.yaml", "db: {url: dev, hosts: [a, b]}")
+
+
+@pytest.mark.parametrize(
+    ("later", "message"),
+    [
+        (("prod.yaml", "db.url: prod"), "db.url would not replace db/url"),
+        (("prod.properties", "db.url=prod"), "db.url would not replace db/url"),
+        ("db.url=prod", "db.url would not replace db/url"),
+        (("prod.yaml", "db.hosts: [a]"), "db.hosts/0 would not replace db/hosts/0"),
+        (("prod.yaml", "db.hosts: []"), "db.hosts would not replace db/hosts/0"),
+        (("prod.properties", "db.hosts[1]=c"), "db.hosts[1] would not replace db/hosts/1"),
+    ],
+)
+def test_setting_that_a_layer_spells_differently_stops_the_import(run, tmp_path, later, message):
+    done, stored = imported(run, tmp_path, DEV, later)
+    assert (done.exit_code, stored, message in done.stderr) == (2, {}, True), done.stderr
+    assert imported(run, tmp_path, "--force", DEV, later)[1]["db/url"] == "dev"
+
+
+def test_documents_of_one_file_are_layers_too(run, tmp_path):
+    profiles = ("all.yaml", "db.url: dev\n---\ndb: {url: prod}")
+    done, stored = imported(run, tmp_path, "--document=all", profiles)
+    assert ("db/url would not replace db.url" in done.stderr, stored) == (True, {})
+
+
+@pytest.mark.parametrize("later", ["db.user: x", "db.url: dev", "db: {url: a}\ndb.url: b"])
+def test_dotted_name_that_hides_no_override_is_stored(run, tmp_path, later):
+    done, stored = imported(run, tmp_path, DEV, ("prod.yaml", later))
+    assert (done.exit_code, sum("." in key for key in stored)) == (0, 1)
+
+
+@pytest.mark.parametrize("base", [("base.env", "DB_HOST=db.prod"), "DB_HOST=db.prod"])
+def test_layer_expands_the_variables_of_earlier_layers(run, tmp_path, monkeypatch, base):
+    monkeypatch.setenv("DB_HOST", "laptop")
+    layer = ("prod.env", "URL=pg://${DB_HOST:-localhost}")
+    assert imported(run, tmp_path, "--variables=expand", base, layer)[1]["URL"] == "pg://db.prod"
+    assert imported(run, tmp_path, "--variables=expand", layer, base)[1]["URL"] == "pg://laptop"
+
+
+@pytest.mark.parametrize("name", ["prod.yaml", "prod.env", "prod.toml", "prod.properties"])
+def test_empty_layer_is_named(run, tmp_path, name):
+    assert f"{name} has no keys" in imported(run, tmp_path, BASE, (name, ""))[0].stderr
+    assert "has no keys" not in imported(run, tmp_path, BASE, "a=1")[0].stderr
+
+
+def test_documents_are_chosen_only_in_files_that_have_several(run, tmp_path):
+    base, profiles = ("base.yaml", "z: 0"), ("all.yaml", "a: 1\n---\nb: 2\n---\nc: 3")
+    assert imported(run, tmp_path, "--document=1,4", base, profiles)[0].exit_code == 2
+    assert imported(run, tmp_path, "--document=2", base, BASE)[0].exit_code == 2
+    stored = imported(run, tmp_path, "--document=1,3", base, profiles)[1]
+    assert stored == {"z": "0", "a": "1", "c": "3"}
+
+
+def test_toml_error_names_the_version(run, tmp_path):
+    assert "not TOML 1." in imported(run, tmp_path, ("a.toml", "a = {"))[0].stderr

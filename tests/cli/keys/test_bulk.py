@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from kvnode.cli.keys.bulk import batches, read_all, write_all
+from kvnode.cli.keys.bulk import batches, write_all
 from kvnode.client import KvnodeClient
 from kvnode.client.transactions import Transaction
 from kvnode.common.formats import Item
-from kvnode.errors import BadRequest, Reason, Timeout, ValueTooLarge
+from kvnode.errors import BadRequest, Timeout, ValueTooLarge
 
 ITEMS = [Item(f"bulk/{number:03}", b"%d" % number, number) for number in range(300)]
 
@@ -88,24 +88,3 @@ async def test_retry_of_a_full_batch_returns_its_result(
     for _ in range(2):
         async with pool.put(url, data=transaction.commit(), headers=headers) as response:
             assert response.status == 200
-
-
-async def test_large_list_is_read_in_pages_with_its_ttls(
-    kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await write_all(kv, ITEMS[:4])
-    await kv.put("bulk/last", "1", ttl_s=3600)
-    whole, send = await read_all(kv, "bulk/", "default"), kv.requester.request
-
-    async def limited(method: str, path: str, query: Any = (), **options: Any) -> Any:
-        if "recurse" in dict(query) and "limit" not in dict(query):
-            error = BadRequest("the list is too large")
-            error.reason = Reason.LIST_TOO_LARGE
-            raise error
-        return await send(method, path, query, **options)
-
-    monkeypatch.setattr(kv.requester, "request", limited)
-    monkeypatch.setattr("kvnode.cli.keys.bulk.PAGE", 2)
-    paged = await read_all(kv, "bulk/", "default")
-    assert paged == list(whole)
-    assert paged[-1].ttl

@@ -9,9 +9,10 @@ from unittest import mock
 
 import pytest
 
-from kvnode.cli.watching import key_groups, key_watcher
-from kvnode.cli.watching.key_groups import GROUPS_MAX, Listing, Pairs, group_keys, poll_keys
-from kvnode.cli.watching.key_watcher import KeyWatcher, WatchTarget
+from kvnode.cli.watching import key_groups, key_watcher, together
+from kvnode.cli.watching.key_groups import GROUPS_MAX, Listing, group_keys
+from kvnode.cli.watching.key_watcher import KeyWatcher
+from kvnode.cli.watching.together import Pairs, WatchTarget, changed_pairs
 from kvnode.client import KvnodeClient
 from kvnode.errors import KvnodeError, Overloaded, PermissionDenied
 from tests.support.planted import fails_with
@@ -46,6 +47,10 @@ async def token_with(admin: KvnodeClient, name: str, rules: str) -> str:
     await admin.request("PUT", "/v1/acl/policy", json={"Name": name, "Rules": rules})
     reply = await admin.request("PUT", "/v1/acl/token", json={"Policies": [{"Name": name}]})
     return reply.json()["SecretID"]
+
+
+async def poll_keys(kv: KvnodeClient, known: Pairs) -> Pairs:
+    return {**known, **await changed_pairs(kv, known)}
 
 
 async def values(watcher: KeyWatcher) -> dict[str, str]:
@@ -145,26 +150,8 @@ async def test_idle_poll_sends_one_request_for_64_keys(
     assert sent.call_count == 3
 
 
-async def test_poll_never_returns_half_a_transaction(address: str, admin: KvnodeClient) -> None:
-    pairs = await poll_keys(admin, dict.fromkeys(KEYS))
-    async with KvnodeClient(address, token=MANAGEMENT) as kv:
-        request, writes = kv.requester.request, ["new"]
-
-        async def write_after_first(*arguments: Any, **options: Any) -> Any:
-            try:
-                return await request(*arguments, **options)
-            finally:
-                if writes:
-                    value = writes.pop()
-                    await admin.transaction().put(KEYS[0], value).put(KEYS[-1], value).commit()
-
-        with mock.patch.object(kv.requester, "request", write_after_first):
-            pairs = await poll_keys(kv, pairs)
-    assert pairs[KEYS[0]].text == pairs[KEYS[-1]].text == "new"
-
-
-@fails_with(KeyWatcher._follow_group, "self._behind.add(keys)", "pass")
-def test_change_waits_for_a_folder_that_is_confirming_its_part_of_a_transaction(
+@fails_with(KeyWatcher.changed, "self._confirmed.clear()", "pass")
+def test_folder_that_is_late_with_its_part_of_a_transaction_is_read_again(
     address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(key_watcher, "SETTLE_S", 0.001)
@@ -194,14 +181,12 @@ def test_change_waits_for_a_folder_that_is_confirming_its_part_of_a_transaction(
             await kv.put(deleted, "old")
             await watcher.changed()  # each folder now has a confirmed listing
             monkeypatch.setattr(Listing, "confirm", delay_the_delete)
+            await watcher.consistently(lambda: existing(watcher))
             await kv.transaction().put(written, "new").delete(deleted).commit()
             await has_write.wait()
             await has_delete.wait()
-            change = asyncio.create_task(watcher.changed())
-            await asyncio.wait([change], timeout=200 * key_watcher.SETTLE_S)
-            may_confirm.set()
-            await change
-            assert await existing(watcher) == [written]
+            await watcher.changed()
+            assert await watcher.consistently(lambda: existing(watcher)) == [written]
 
     asyncio.run(watch())
 
@@ -246,10 +231,10 @@ async def test_polled_values_are_read_again_although_their_indexes_match(
     """A cluster that is recreated by the same script has the same indexes."""
     monkeypatch.setattr(key_watcher, "WAIT_S", 0.05)
 
-    async def confirm_existing(_kv: object, pairs: Any, keys: list[str]) -> bool:
+    async def confirm_existing(_kv: object, pairs: Any, keys: list[str], _mode: str) -> bool:
         return any(pairs[key] for key in keys)
 
-    monkeypatch.setattr(key_groups, "_is_confirmed", confirm_existing)
+    monkeypatch.setattr(together, "_is_confirmed", confirm_existing)
     rules = "".join(f'key "{key}" {{ policy = "read" }}\n' for key in KEYS)
     async with watching(address, await token_with(admin, "recreated", rules)) as (watcher, _):
         await admin.put(KEYS[0], "new")

@@ -12,7 +12,6 @@ import pytest
 from kvnode.cli.watching import key_watcher
 from kvnode.cli.watching.templates import render_template
 from kvnode.client import KvnodeClient
-from kvnode.common.scheduling.tasks import cancel_all
 from tests.cli.shared_nodes import Run
 
 
@@ -64,7 +63,7 @@ async def test_service_changes_and_sighup_wake_the_watcher(
             await kv.deregister_service("tpl")
 
 
-async def test_template_runs_once_and_a_change_costs_one_query(
+async def test_template_runs_once_and_a_change_costs_one_query_and_one_check(
     cluster_of_one: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(key_watcher, "SETTLE_S", 0.01)
@@ -80,32 +79,12 @@ async def test_template_runs_once_and_a_change_costs_one_query(
         monkeypatch.setattr(watcher, "read", read := mock.Mock(wraps=watcher.read))
         monkeypatch.setattr(kv.requester, "request", sent := mock.Mock(wraps=kv.requester.request))
         assert await render_template(template, watcher) == "." * 20
-        assert (read.call_count, sent.call_count) == (20, 20)
+        assert (read.call_count, sent.call_count) == (20, 21)
         for changes, value in enumerate("abc", 1):
             await writer.put("many/0", value)
             await watcher.changed()
             assert await render_template(template, watcher) == value + "." * 19
-            assert sent.call_count == 20 + 20 + changes
-
-
-async def test_change_waits_for_a_query_that_pauses_before_its_retry(
-    cluster_of_one: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(key_watcher, "SETTLE_S", 0)
-    monkeypatch.setattr(key_watcher, "SETTLE_MAX_S", 3600)
-    (template := tmp_path / "a.j2").write_text("{{ key('a', 0) }}{{ key('b', 0) }}")
-    async with (
-        KvnodeClient(cluster_of_one) as kv,
-        aclosing(key_watcher.KeyWatcher(kv, lasting=True)) as watcher,
-    ):
-        assert await render_template(template, watcher) == "00"
-        pause = asyncio.create_task(kv.requester._pause(3600))
-        await kv.put("a", "1")
-        changed = asyncio.create_task(watcher.changed())
-        await watcher._arrival.wait()
-        await kv.put("b", "1")
-        assert not changed.done()
-        await cancel_all([pause, changed])
+            assert sent.call_count == 21 + 20 + 2 * changes
 
 
 async def test_only_the_current_lookups_are_watched_and_only_an_edit_compiles(

@@ -14,7 +14,8 @@ from typer.testing import CliRunner
 from kvnode.cli.app import app
 from kvnode.cli.fast_start import commands
 from kvnode.cli.watching import key_watcher
-from kvnode.cli.watching.key_watcher import KeyWatcher, WatchTarget
+from kvnode.cli.watching.key_watcher import KeyWatcher
+from kvnode.cli.watching.together import WatchTarget
 from kvnode.client import KvnodeClient
 from tests.support.processes import Agent
 from tests.support.waiting import HANG_S

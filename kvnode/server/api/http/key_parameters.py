@@ -102,7 +102,12 @@ WITH_TTL: Final = Parameter(
     FLAG,
     selects=False,
 )
-READS: Final = (NAMES, SEPARATOR, HISTORY, AS_OF, PARTIAL, *_PAGING, WITH_TTL)
+CHANGED_SINCE: Final = Number(
+    "changed_since",
+    "With recurse and limit: an entry whose ModifyIndex is at most this may have only its Key.",
+    selects=False,
+)
+READS: Final = (NAMES, SEPARATOR, HISTORY, AS_OF, PARTIAL, CHANGED_SINCE, *_PAGING, WITH_TTL)
 
 
 # -- writes ---------------------------------------------------------------------------------------

@@ -30,23 +30,21 @@ async function* pagesOf(prefix) {
 const exportRow = (entry) => `\t{
 \t\t"key": ${JSON.stringify(entry.name)},
 \t\t"flags": ${entry.flags},
-\t\t"value": "${encodeBase64(asBytes(entry))}"
+\t\t"value": "${encodeBase64(asBytes(entry))}"${entry.ttl ? `,\n\t\t"ttl": ${JSON.stringify(entry.ttl)}` : ""}
 \t}`;
 
 async function exportFolder(prefix) {
   const parts = []; // blobs, which the browser can spill to disk
-  let [read, expiring] = [0, 0];
+  let read = 0;
   try {
     for await (const found of pagesOf(prefix)) {
       if (found.length) parts.push(new Blob([read ? ",\n" : "[\n", found.map(exportRow).join(",\n")]));
       read += found.length;
-      expiring += found.filter(({ ttl }) => ttl).length;
       toast(`Exporting: ${counted(read, "key")}`);
     }
     parts.push(read ? "\n]\n" : "[]\n");
     saveFile(new Blob(parts, { type: "application/json" }), `${prefix.split("/").at(-2) ?? "all"}.json`);
-    const warning = expiring ? ` An export has no TTLs, so importing it makes ${counted(expiring, "key")} permanent.` : "";
-    toast(`Exported ${counted(read, "key")}.${warning}`, expiring > 0);
+    toast(`Exported ${counted(read, "key")}.`);
   } catch (error) {
     toast(error.message, true);
   }

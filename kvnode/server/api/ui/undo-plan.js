@@ -57,6 +57,7 @@ function isSame(one, other) {
  */
 function belongsToLock(key, entry) {
   if (LOCK_FLAGS.includes(entry?.Flags ?? "")) return true;
+  if (entry && key.split("/").at(-1) === ".last-run") return true; // of kvnode lock --once-per
   // The recipe for semaphores in Consul's documentation sets no flags.
   return key.endsWith("/.lock") && /"holders"/i.test(atob(entry?.Value ?? ""));
 }

@@ -126,14 +126,11 @@ async def test_semaphore_has_holders_and_waiters_and_a_lock_delay_is_shown(site:
     await site.wait_for_text("Cannot be locked until 15s after its session ended")
 
 
-async def test_full_quota_is_a_problem_and_an_export_warns_of_ttls(site: Site) -> None:
+async def test_full_quota_is_a_problem(site: Site) -> None:
     await site.put("x", "one", "ttl=1h")
     await site.nodes.session.put(f"{site.url}/quotas/{site.prefix}?keys=1")
     await site.open()
     await site.wait_for_text("1 quota at the limit")
-    await site.tab.call("Page.setDownloadBehavior", behavior="deny")
-    await site.tab.click("#export")
-    await site.wait_for_text("importing it makes 1 key permanent")
     await site.tab.click("#health")
     await site.wait_for_text("is full (1 of 1 keys)")
 

@@ -134,7 +134,7 @@ async def test_delete_can_be_undone_after_a_lost_response(site: Site) -> None:
 
 async def test_folder_can_be_copied_moved_and_exported(site: Site) -> None:
     await site.put("a/x", "one", "flags=18446744073709551615")
-    await site.put("a/y", "zwei ü")
+    await site.put("a/y", "zwei ü", "ttl=1h")
     await site.put("b/x", "other")
     await site.open("a/")
     await site.tab.click("#folder-copy")
@@ -164,7 +164,7 @@ async def test_folder_can_be_copied_moved_and_exported(site: Site) -> None:
     await site.wait_for_text("Exported 2 keys.")
     assert json.loads(await site.tab.run("window.saved")) == [
         {"key": f"{site.prefix}c/x", "flags": 2**64 - 1, "value": "b25l"},
-        {"key": f"{site.prefix}c/y", "flags": 0, "value": "endlaSDDvA=="},
+        {"key": f"{site.prefix}c/y", "flags": 0, "value": "endlaSDDvA==", "ttl": "1h0m0s"},
     ]
 
 

@@ -49,6 +49,7 @@ CASES = {
     ),
     "held": Case([*EDIT, "PUT a?acquire=$SESSION 2"], skipped="a", overwrites=True),
     "held-earlier": Case(["PUT a?acquire=$SESSION 1", "*DELETE a"], skipped="a"),
+    "run-marker": Case(["PUT .last-run 1", "*DELETE .last-run"], skipped=".last-run"),
     "lock": Case([f"PUT a?flags={LOCK_FLAGS}", "*DELETE a"], skipped="a"),
     "other-flags": Case([f"PUT a?flags={LOCK_FLAGS + 1}", "*DELETE a"], "+a"),
     "semaphore": Case([f"*PUT a?flags={SEMAPHORE_FLAGS}"], skipped="a"),

@@ -101,6 +101,7 @@ COMMANDS: list[Command] = [
     ReapLockDelays(9),
     Txn((TxnOp(Verb.SET, b"k", b"v", 1, 2, ID), TxnOp(Verb.GET, b"k")), 4096, 7),
     Txn((), 0),
+    Txn((TxnOp(Verb.CAS, b"k", b"v", ttl_ns=10**9),), 0),
     AutopilotSet(True, 200, 250, 3, -1, "zone", False, "ç", 7),
     EventFire(ID, "deploy", b"\xff", "web.*", "", "v1"),
     RaiseLevel(1),

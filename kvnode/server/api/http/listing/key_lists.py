@@ -41,6 +41,8 @@ class KeyListQuery(NamedTuple):
     """The page to return, or None for the whole list."""
     counted: bool = False
     """Whether to return only the number of names on the page."""
+    changed_since: int = 0
+    """On a page, the entries up to this index are abbreviated to their keys."""
 
     def data_version(self, store: ReadableStore) -> DataVersion:
         """Return the version of the list. A page reports the index of the table, so any write changes it."""
@@ -75,6 +77,13 @@ class KeyListQuery(NamedTuple):
             return _name
         return _timed_entry if self.ttl else _entry
 
+    def _abbreviated(self, raw: bytes, record: bytes) -> bytes:
+        is_old = decode_key(raw, record, with_value=False).modify_index <= self.changed_since
+        # JSON cannot tell apart the names that are not valid UTF-8.
+        if is_old and (raw.isascii() or "\ufffd" not in raw[1:].decode(errors="replace")):
+            return b'{"Key":%b}' % json_string(raw[1:])
+        return self.encoder()(raw, record)
+
     def _walk_page(self, view: View, body: Body, page: PageRequest) -> Steps[int]:
         separator = b"" if self.entries else self.separator
         index, count = view.meta.kv_index, view.meta.count
@@ -84,7 +93,8 @@ class KeyListQuery(NamedTuple):
             body.layout = body.layout._replace(empty=b"%d" % count)
             return index
         walk = view.page(self.prefix, separator, page)
-        filler = PageFiller(body, None if self.counted else self.encoder())
+        encode = self._abbreviated if self.changed_since and self.entries else self.encoder()
+        filler = PageFiller(body, None if self.counted else encode)
         yield from walk.steps(filler.add)
         if self.counted:
             body.layout = body.layout._replace(empty=b"%d" % filler.count)

@@ -6,7 +6,7 @@ from typing import Annotated, Final, NamedTuple
 from kvnode.server.core.feature_levels import since
 from kvnode.server.core.features import Feature
 from kvnode.server.core.store.encoding.catalog import AnyRecord
-from kvnode.server.core.store.encoding.validation import one_of
+from kvnode.server.core.store.encoding.validation import INT64_MAX, between, one_of
 
 PAIR_OVERHEAD: Final = 64
 """Bytes counted for each returned pair in addition to its key and value."""
@@ -43,7 +43,7 @@ def _is_one_record(value: object) -> bool:
     return isinstance(value, AnyRecord) and sum(part is not None for part in value) == 1
 
 
-@since(record=Feature.CATALOG_TRANSACTIONS)
+@since(record=Feature.CATALOG_TRANSACTIONS, ttl_ns=Feature.PLAN_TTLS)
 class TxnOp(NamedTuple):
     """One operation on keys or on the catalog. Fields that the verb does not use are ignored."""
 
@@ -56,6 +56,8 @@ class TxnOp(NamedTuple):
     session: str = ""
     record: Annotated[AnyRecord, _is_one_record] | None = None
     """A node, service or check to set, get or delete; ``key`` is empty then. Its indexes are ignored."""
+    ttl_ns: Annotated[int, between(0, INT64_MAX)] = 0
+    """The TTL of a key that is set. Only ``/plan`` uses it."""
 
 
 @since(hidden=Feature.HIDDEN_KEYS)

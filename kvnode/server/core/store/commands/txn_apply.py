@@ -20,7 +20,7 @@ from kvnode.server.core.store.commands.catalog import as_register
 from kvnode.server.core.store.commands.catalog_txn import delete_record, find_by_id, set_record
 from kvnode.server.core.store.commands.check_names import ANY_CHECK
 from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, delete_key, delete_tree
-from kvnode.server.core.store.commands.kv_put import lock_key, put, unlock_key
+from kvnode.server.core.store.commands.kv_put import lock_key, put, put_key, unlock_key
 from kvnode.server.core.store.commands.permissions import (
     of_operations,
 )
@@ -202,9 +202,13 @@ def _catalog_operation(run: _Transaction, op: TxnOp, wanted: AnyRecord) -> Steps
 
 
 def _set(run: _Transaction, op: TxnOp) -> _Failure | None:
-    verb, key, value, flags, known, _, _ = op
+    verb, key, value, flags, known, _, _, ttl_ns = op
     cas = known if verb == _CAS else None
-    if not put(run.batch, run.index, (key, value, flags, cas)).value:
+    if ttl_ns:
+        result = put_key(run.batch, run.index, (key, value, flags, cas, "", 0, False, ttl_ns, 0))
+    else:
+        result = put(run.batch, run.index, (key, value, flags, cas))
+    if not result.value:
         return _fail(TxnErrorReason.STALE_SET)
     run.written(key)
     return None

@@ -16,6 +16,7 @@ from kvnode.server.api.http.key_parameters import (
     ACQUIRE,
     AS_OF,
     CAS,
+    CHANGED_SINCE,
     COPY,
     COUNT,
     DELETES,
@@ -425,6 +426,7 @@ def _list(
         WITH_TTL.is_given(options),
         page,
         page is not None and COUNT.is_given(options),
+        0 if page is None else CHANGED_SINCE.parse(options) or 0,
     )
     if as_of is None:
         return Listing(query, partial(_listed, v1, query))

@@ -117,10 +117,8 @@ class PlanRoutes:
             ops.append(TxnOp(int(Verb.CHECK_INDEX), check.key, index=check.cas))
         for item in writes:
             key, cas, value, flags, ttl_ns = parse_write(item, self._settings)
-            if ttl_ns:
-                raise ValueError("a plan cannot set a TTL")
             verb = Verb.DELETE_CAS if value is None else Verb.CAS
-            ops.append(TxnOp(int(verb), key, value or b"", flags, cas))
+            ops.append(TxnOp(int(verb), key, value or b"", flags, cas, ttl_ns=ttl_ns))
         if "NoOtherKeys" in body:
             return _without_other_keys(ops, body["NoOtherKeys"])
         return Txn(tuple(ops), 0)

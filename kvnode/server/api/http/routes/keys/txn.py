@@ -275,7 +275,7 @@ class _TxnBuilder:
                 session = canonical(session)
         if verb is _UNKNOWN:
             self._failing[len(self._ops)] = f"unknown KV verb {quote(verb_name)}"
-        op = named(TxnOp, (verb, key, value, flags, index, session, None))
+        op = named(TxnOp, (verb, key, value, flags, index, session, None, 0))
         self._append(op, writes=verb in WRITING_VERBS)
 
     def _mark_invalid(self, what: str) -> None:
