@@ -25,13 +25,17 @@ def kv(run: Run) -> Iterator[Run]:
         assert done.exit_code == code, (line, done.output, done.exception)
         return done.output
 
+    def remove_marks() -> None:
+        for name in kv("sensitive list").splitlines():
+            kv(f"sensitive remove {name}")
+
+    remove_marks()
     kv("sensitive add s/pw")
     for number in "12":
         kv(f"put s/pw swordfish{number}")
         kv(f"put s/pwd plainfish{number}")
     yield kv
-    for name in kv("sensitive list").splitlines():
-        kv(f"sensitive remove {name}")
+    remove_marks()
 
 
 def is_masked(text: str) -> bool:

@@ -28,7 +28,8 @@ const SHOWN_MAX = 200;
 /** @type {Record<string, string>} */
 const GROUPS = {
   "All but logins":
-    "token,policy,role,template,auth-method,binding-rule,quota,limit,sensitive,maintenance,restore,member",
+    "token,policy,role,template,auth-method,binding-rule," +
+    "quota,limit,sensitive,maintenance,restore,member",
   ACLs: "token,policy,role,template,auth-method,binding-rule",
   Logins: "login",
   "Quotas and limits": "quota,limit",

@@ -67,8 +67,11 @@ function keyRow(step, isExpanded, isMasked) {
   );
   const row = make("details", { open: isExpanded }, summary);
   const addDiffs = () => {
-    row.append(...comparison(step.isConflict ? "This write" : "", step.before, step.after, isMasked));
-    if (step.isConflict) row.append(...comparison("Since then", step.after, step.current, isMasked));
+    row.append(
+      ...comparison(step.isConflict ? "This write" : "", step.before, step.after, isMasked),
+    );
+    if (step.isConflict)
+      {row.append(...comparison("Since then", step.after, step.current, isMasked));}
     const reveal = () => row.replaceWith(keyRow(step, true, false));
     if (isMasked) row.append(button("Reveal", reveal, "", `Reveal the values of ${step.key}`));
   };
@@ -96,7 +99,9 @@ export function showMoreKeys({ steps, isSensitive }) {
     .sort((one, other) => rankOf(one) - rankOf(other))
     .slice(list.children.length);
   const isExpanded = steps.length <= EXPANDED_KEYS_MAX;
-  list.append(...rest.slice(0, PAGE_KEYS).map((step) => keyRow(step, isExpanded, isSensitive(step.key))));
+  list.append(
+    ...rest.slice(0, PAGE_KEYS).map((step) => keyRow(step, isExpanded, isSensitive(step.key))),
+  );
   const hidden = rest.length - PAGE_KEYS;
   $("review-more").hidden = hidden <= 0;
   $("review-more").textContent = `Show more (${hidden.toLocaleString()} hidden)`;

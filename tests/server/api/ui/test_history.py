@@ -67,5 +67,5 @@ async def test_erasing_follows_a_move_and_names_a_copy(site: Site) -> None:
         tab.dialogs.get_nowait()
     await tab.click("#purge")
     assert "moved from or to" in await tab.dialogs.get()
-    assert f"still the current value of {site.prefix}spare." in await tab.dialogs.get()
+    assert f"still in the current value of {site.prefix}spare." in await tab.dialogs.get()
     await tab.wait_for_text(f"Erased the earlier values of {site.prefix}new, {site.prefix}old.")
