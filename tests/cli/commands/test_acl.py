@@ -130,7 +130,7 @@ def test_template_is_created_changed_and_deleted(admin: Run) -> None:
     admin("kv put teams/a/b 1", token=secret)
     assert rules in admin("acl templated-policy update -name team -description new").stdout
     starred = admin(
-        "acl templated-policy update -name team -rules -", stdin=rules.replace('/"', '/*"')
+        "acl templated-policy update -name team -force -rules -", stdin=rules.replace('/"', '/*"')
     )
     assert "warning: templated policy team:" in starred.stderr
     admin("acl templated-policy delete -name team")
