@@ -10,6 +10,7 @@ import pytest
 
 from kvnode.client import Applied, Drift, KvnodeClient, Plan, Source
 from kvnode.client.planning import drift
+from kvnode.client.planning.planner import plan_overwrite
 from kvnode.errors import DoubtfulChange, NoLeader
 from kvnode.server.core.store.commands.kv import KvDelete, KvSet
 from tests.support.replicas import ObservedReplica
@@ -144,3 +145,22 @@ async def test_import_that_is_too_large_to_record_makes_drift_unknown(
         await apply(kv, **values)
         planned = await plan(kv, a="3")
         assert (planned.drift, planned.is_drift_known) == ((), is_known)
+
+
+@pytest.mark.parametrize(("others", "lists_all"), [(1, True), (3400, False)])
+async def test_import_of_scattered_keys_does_not_read_a_large_store(
+    kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch, others: int, lists_all: bool
+) -> None:
+    await kv.apply(await kv.plan(Source.of((str(number), "") for number in range(others)), "jobs/"))
+    await kv.put("7", "old")
+    send, lists = kv.requester.request, []
+
+    async def request(method: str, route: str, query: Any = (), **options: Any) -> Any:
+        lists.extend(route for name, _ in query if name == "recurse")
+        return await send(method, route, query, **options)
+
+    monkeypatch.setattr(kv.requester, "request", request)
+    source = Source.of((str(number), "") for number in range(33))
+    planned = await plan_overwrite(kv.requester, source, "", is_shown=True)
+    assert [key for key, old, _ in planned.changes if old] == ["7"]
+    assert ("/v1/kv/" in lists) == lists_all

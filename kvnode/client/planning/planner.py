@@ -18,7 +18,7 @@ from kvnode.client.planning.prefixes import (
 )
 from kvnode.client.planning.sources import is_unrestricted, read_log_page, read_present
 from kvnode.client.results import KVPair, parse_keys
-from kvnode.client.routes import kv_path, make_query
+from kvnode.client.routes import kv_path, make_query, next_after
 from kvnode.common.formats.trees import Shape
 from kvnode.common.limits import text_bytes
 from kvnode.errors import BadRequest, PermissionDenied, TransactionFailed
@@ -42,7 +42,7 @@ async def plan_import(
     plan = plan_changes(present, source, prune=prune, exclude=exclude)
     assert plan.basis is not None, "plan_changes sets it"
     if is_filtered and log:
-        await _require_readable(requester, [key for key, old, _ in plan.changes if old is None])
+        await _require_readable(requester, plan)
     basis = replace(plan.basis, index=log.get("Index", 0), is_filtered=is_filtered)
     kept = Source(prefix=prefix, pairs={}) if prune else present.without(basis.exclusions, prefix)
     return await with_drift(requester, _with_doubts(replace(plan, basis=basis), kept, source, log))
@@ -56,21 +56,29 @@ async def plan_overwrite(
     Unless the plan ``is_shown``, only its doubts are valid, because only the keys that decide them are read.
     """
     names: Collection[str] = source.pairs
-    shared = prefix + _common_prefix(names)
+    shared = _common_prefix(prefix + name for name in names)
     log = await read_log_page(requester, shared, limit=0)
     if not (is_shown or _exceeds(log, len(names), len(names) * _VALUE_BYTES)):
         names = [name + "/" for name in _lists_of(source)]
-    starts = {"".join(name.partition("/")[:2]) for name in names}
-    if len(starts) == 1 or len(starts) > _FOLDERS_MAX:
-        starts = {_common_prefix(names)}
+    starts = {prefix + "".join(name.partition("/")[:2]) for name in names}
+    if len(starts) == 1:
+        starts = {_common_prefix(prefix + name for name in names)}
+    elif len(starts) > _FOLDERS_MAX and await _has_at_most(requester, shared, 100 * len(starts)):
+        starts = {shared}  # one list is cheaper than so many requests
     pairs: dict[str, KVPair] = {}
     for start in starts:
         # A token may write keys that it may not list.
         with suppress(*(() if is_shown else (PermissionDenied,))):
-            part = await read_present(requester, prefix + start.rstrip("."))
-            pairs |= {pair.key[len(prefix) :]: pair for pair in part.pairs.values()}
+            part = await read_present(requester, start.rstrip("."))
+            pairs |= {
+                pair.key[len(prefix) :]: pair
+                for pair in part.pairs.values()
+                if pair.key.startswith(prefix)
+            }
     present = Source(prefix=prefix, pairs=pairs)
     plan = replace(compare(present, source, prune=False), prefix=shared)
+    if is_shown and log.get("IsFiltered"):
+        await _require_readable(requester, plan)
     plan = _with_doubts(plan, present, source, log)
     return await with_drift(requester, plan) if is_shown else plan
 
@@ -80,8 +88,19 @@ def _common_prefix(names: Iterable[str]) -> str:
     return commonprefix(list(names)).rstrip(".")  # noqa: RUF071  # keys are not paths
 
 
-async def _require_readable(requester: Requester, absent: list[str]) -> None:
-    """Raise ``BadRequest`` if one of the keys is missing from a list only because it is hidden."""
+async def _has_at_most(requester: Requester, prefix: str, count: int) -> bool:
+    query = make_query(keys=True, limit=count)
+    with suppress(BadRequest):
+        reply = await requester.request(
+            "GET", kv_path(prefix), query, safe=True, allow_missing=True
+        )
+        return next_after(reply) is None
+    return False
+
+
+async def _require_readable(requester: Requester, plan: Plan) -> None:
+    """Raise ``BadRequest`` if a plan adds a key that is missing from a list only because it is hidden."""
+    absent = [key for key, old, _ in plan.changes if old is None]
     for keys in batched(absent, _TXN_OPS, strict=False):
         body = json.dumps([{"KV": {"Verb": "get-or-empty", "Key": key}} for key in keys]).encode()
         try:

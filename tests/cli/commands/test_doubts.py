@@ -100,31 +100,31 @@ def test_configuration_file_makes_an_expiring_key_permanent(kv: Cli, line: str) 
     ["undo {index}", "rollback --recurse app/ {before}", "import --from app/@{before} --prune"],
 )
 def test_renaming_is_not_reverted_without_the_old_value(kv: Cli, run: Run, line: str) -> None:
-    kv("import app/old=value-before-renaming app/same=1")
+    kv("import app/renamed=value-before-renaming app/same=1")
     before = last_write(run)
     kv("import --prefix app/ --prune new=1 same=1")
     line = line.format(before=before, index=last_write(run))
-    kv("purge app/old")
-    assert "app/old: its value was purged" in kv(line, 1).stderr
+    kv("purge app/renamed")
+    assert "app/renamed: its value was purged" in kv(line, 1).stderr
     assert keys(kv) == ["app/new", "app/same"]
     kv(f"{line} --force", 3)
     assert keys(kv) == ["app/same"]
 
 
 def test_undo_that_only_restores_keys_skips_an_erased_one(kv: Cli) -> None:
-    kv("import app/a=1 app/password=erased-alone")
+    kv("import app/a=1 app/lost=erased-alone")
     undo = shlex.join(hinted_undo(kv("delete --recurse --yes app/"))[1:])
-    kv("purge app/password")
+    kv("purge app/lost")
     kv(undo, 3)
     assert keys(kv) == ["app/a"]
 
 
 def test_repeated_job_does_not_bring_back_a_purged_secret(kv: Cli) -> None:
-    kv("import --prefix app/ --out a.plan password=undone-and-purged")
+    kv("import --prefix app/ --out a.plan undone=undone-and-purged")
     kv(shlex.join(hinted_undo(kv("apply a.plan"))[1:]))
-    kv("purge app/password")
+    kv("purge app/undone")
     for option in ("", "--force"):
-        assert "app/password was deleted" in kv(f"apply a.plan {option}", 4).stderr
+        assert "app/undone was deleted" in kv(f"apply a.plan {option}", 4).stderr
     assert keys(kv) == []
 
 
@@ -169,6 +169,8 @@ def test_wider_token_leaves_the_keys_that_a_plan_could_not_see(admin: Cli) -> No
     admin("kv import --prefix wide/ old=1 vault/key=1")
     plan = "kv import --prefix wide/ --prune --out a.plan a=1"
     assert "key:read on wide/vault/key" in admin(f"{plan} vault/key=2", 2, token=narrow).stderr
+    admin("kv import --dry-run wide/a=1", token=narrow)
+    admin("kv import --dry-run wide/vault/key=1", 2, token=narrow)
     assert "# ACLs may hide keys" in admin(plan, token=narrow).stdout
     admin("kv put wide/vault/newer 1")
     assert "wide/vault/newer was added" in admin("kv apply a.plan", 4).stderr

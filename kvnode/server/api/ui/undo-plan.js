@@ -157,7 +157,8 @@ export function planUndo(steps, { onConflict, revivesExpired }) {
     plan.splitsMove = isSplit(moved, new Set(plan.skipped.map(({ key }) => key)));
   }
   const isLost = steps.some(
-    ({ key, before, current }) => before?.Missing && !current?.Session && !belongsToLock(key, current),
+    ({ key, before, current }) =>
+      before?.Missing && !current?.Session && !belongsToLock(key, current),
   );
   plan.isPartial = isLost && plan.writes.some(({ current }) => current);
   return plan;
