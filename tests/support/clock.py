@@ -206,6 +206,10 @@ class NodeClock:
         assert seconds >= 0
         self._start += seconds
 
+    def lose(self, seconds: float) -> None:
+        """Take back the last ``seconds`` of true time, for which the process must have been paused."""
+        self._start -= seconds * self.rate
+
     def call_soon(self, callback: Callable[..., object], *args: Any) -> Event:
         """Schedule a call for the next event-loop iteration, in FIFO order."""
         world = self.world

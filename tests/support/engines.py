@@ -75,7 +75,7 @@ class _Engine(MemoryEngine):
         return None
 
     def erasing(
-        self, ranges: Sequence[tuple[bytes, bytes]], usable_bytes: Callable[[], int]
+        self, ranges: Sequence[tuple[bytes, bytes]], usable_bytes: Callable[[], int], age_s: int = 0
     ) -> Erasure:
         older = set(self._readers)
         while older & self._readers:

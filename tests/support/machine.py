@@ -68,7 +68,11 @@ class Machine:
         self.disk = SimDisk(f"{cluster.seed}/disk/{name}", capacity=None)
         self.engines = self._new_engines()
         self.clock_error_s = 0.0
-        self.wall_clock = lambda: EPOCH + cluster.world.now + self.clock_error_s
+        self.stopped_time: float | None = None
+        """What the wall clock shows while it stands still."""
+        self.wall_clock = lambda: (
+            self.stopped_time or EPOCH + cluster.world.now + self.clock_error_s
+        )
         self.reserve_bytes: int | None = None
         """Replaces the volume's reserve from the next start on, for tests with very little data."""
         self.ballast_bytes = 0
@@ -84,6 +88,18 @@ class Machine:
         self.traces: list[tuple[str, dict[str, Any]]] = []
         self._incarnation = 1
         self._last_id: NodeId | None = None
+
+    def suspend(self, seconds: float) -> None:
+        """Freeze the machine together with both of its clocks, as a hypervisor can."""
+        clock = self.clock
+        clock.pause()
+
+        def thaw() -> None:
+            clock.lose(seconds)
+            self.clock_error_s -= seconds
+            clock.resume()
+
+        self.cluster.world.after(seconds, thaw)
 
     # -- the volume -----------------------------------------------------------------------------
 

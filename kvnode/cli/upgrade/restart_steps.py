@@ -25,6 +25,8 @@ def restart_steps(upgrade: Upgrade, running: Settings) -> Iterator[str]:
             "default route. Set advertise if its peers, or its certificate, need another address."
         )
     has_peers = upgrade.identity is not None and bool(upgrade.identity.peers)
+    if upgrade.identity is not None and not has_peers:
+        yield "While this single node is stopped, its keys' TTLs and history_keep_s will not advance."
     if config and is_only_peer_port_open(config) and (has_peers or not may_be_private(config)):
         yield (
             "Unless a server's HTTP port is open to other hosts, the cluster will admit no new member, "

@@ -103,6 +103,8 @@ class Feature(Enum):
     """A token has a name, and an auth method has a format for the names of its tokens."""
     MIXED_METHOD_CONFIGS = 9
     """The configuration of an auth method may have the empty fields of other types."""
+    CLUSTER_TIME = 9
+    """The log has marks of a count of time, by which keys and old values expire."""
     PROTECTIONS = 9
     """The store records how the cluster protects its data."""
     SENSITIVE_MARKS = 9

@@ -1,7 +1,6 @@
 """Planted bugs in kvnode's extensions: key TTLs, idempotent writes and prefix moves."""
 
 from typing import Any
-from unittest import mock
 
 from kvnode.common.scheduling.steps import Steps
 from kvnode.server.core.store.batch import Batch
@@ -14,8 +13,9 @@ from kvnode.server.core.store.encoding.records import KV, Cause
 from kvnode.server.core.store.encoding.ttls import KeyTtl
 from kvnode.server.core.store.results import Result
 from kvnode.server.replication.replica.clocks.key_timers import KeyTimers
-from kvnode.server.replication.replica.known_time import KnownTime, Span
+from kvnode.server.replication.replica.clocks.timekeeper import Timekeeper
 from tests.suites.simulation.mutant import plant, replaces
+from tests.support.planted import rewriting
 
 
 @replaces(
@@ -27,24 +27,17 @@ from tests.suites.simulation.mutant import plant, replaces
 )
 def _begins_at_the_last_tick(real: Any, self: KeyTimers, key: bytes, ttl: KeyTtl | None) -> None:
     if ttl is not None and self._clock.term is not None:
-        self._set(key, ttl.since, ttl.ttl_ns / 1e9)
+        self._set(key, ttl, self._clock.now + ttl.ttl_ns / 1e9)
     else:
         real(self, key, ttl)
 
 
-_walk = KeyTimers._walk
-
-
-def _walks_by_own_clock(self: KeyTimers, after: bytes, _known: KnownTime, grace_s: float) -> None:
-    _walk(self, after, KnownTime((Span(0.0, self._wall_clock.local()),)), grace_s)
-
-
 @replaces(KeyTimers, "_set", "a renewed key still expires", "RC-61", workloads=("beyond consul",))
-def _forgets_the_renewal(real: Any, self: KeyTimers, key: bytes, since: int, left_s: float) -> None:
+def _forgets_the_renewal(real: Any, self: KeyTimers, key: bytes, ttl: KeyTtl, at: float) -> None:
     """Keep a key's first deadline even after the key is renewed."""
-    self._since[key] = since
+    self._since[key] = ttl.since
     if key not in self._deadlines or self._deadlines.is_taken(key):
-        real(self, key, since, left_s)
+        real(self, key, ttl, at)
 
 
 @replaces(
@@ -76,7 +69,14 @@ def _leaves_the_source(batch: Batch, index: int, command: KvCopy) -> Steps[Resul
 plant(
     "a new leader dates keys by its own clock",
     "RC-83",
-    lambda: mock.patch.object(KeyTimers, "_walk", _walks_by_own_clock),
+    rewriting(Timekeeper._end_round, "+ earliest -", "+ int(self._wall_clock.local() * SECOND) -"),
     faults=("wrong_time", "transfer"),
+    workloads=("beyond consul",),
+)
+plant(
+    "a key of an earlier leader expires late",
+    "RC-83",
+    rewriting(KeyTimers._walk, "at = self._clock.now +", "at = self._clock.now + 6 +"),
+    faults=("transfer",),
     workloads=("beyond consul",),
 )

@@ -24,9 +24,9 @@ plant(
 plant(
     "the fastest clock decides an expiry",
     "RC-83",
-    rewriting(WallClock.known, "(len(times) - 1) // 2", "-1"),
+    rewriting(WallClock.read, "times[-quorum], times[quorum - 1]", "times[-1], times[-1]"),
     faults=("wrong_time",),
-    workloads=("keys",),
+    workloads=("beyond consul",),
 )
 plant(
     "a purge stays in the log",

@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode.errors import KvnodeError
 from tests.suites.simulation.node import SimNode
-from tests.support.machine import EPOCH
 from tests.support.raft.checkers import Violation
 
 if TYPE_CHECKING:
@@ -75,15 +74,20 @@ def corrupt_running_node(sim: Simulation, node: SimNode) -> None:
     check()
 
 
+def _wrong_machine(sim: Simulation) -> SimNode:
+    """It is the same for the whole seed, because the promise is for one wrong clock (RC-83)."""
+    return sim.machines[sim.seed % sim.swarm.size]
+
+
 def set_wrong_time(sim: Simulation) -> None:
-    """Set one machine's wall clock, the same for the whole seed. No deadline may pass early (RC-83)."""
-    wrong = sim.machines[sim.seed % sim.swarm.size]
-    wrong.clock_error_s = sim.nemesis.rng.choice((-7200.0, 0.0, 7200.0, 1e9))
-
-    def check() -> None:
-        for node in _members(sim):
-            if node.replica.wall_clock.has_passed(EPOCH + sim.world.now + 1, 86_400):
-                raise Violation(f"{node.name} would delete data that has not expired")
-
-    for delay_s in (0.0, 3.0, 12.0):
-        sim.world.after(delay_s, check)
+    """Set one machine's wall clock, stop it, or freeze the whole machine. Workloads check the deadlines."""
+    rng, wrong = sim.nemesis.rng, _wrong_machine(sim)
+    kind = rng.choice(("set", "set", "stop", "freeze"))
+    if kind == "set":
+        wrong.clock_error_s = rng.choice((-7200.0, -3.0, 0.0, 3.0, 7200.0, 1e9))
+        wrong.stopped_time = None
+    elif kind == "stop":
+        wrong.stopped_time = wrong.wall_clock()
+    elif wrong.is_up and not wrong.clock.paused:
+        sim.bench.note("machine frozen")
+        wrong.suspend(rng.choice((0.5, 2.0, 8.0)))

@@ -201,7 +201,7 @@ class MemoryEngine:
         """Do nothing, because deleted rows take no space."""
 
     def erasing(
-        self, ranges: Sequence[tuple[bytes, bytes]], usable_bytes: Callable[[], int]
+        self, ranges: Sequence[tuple[bytes, bytes]], usable_bytes: Callable[[], int], age_s: int = 0
     ) -> Erasure:
         """Take one step, because replaced rows are not retained."""
         yield None

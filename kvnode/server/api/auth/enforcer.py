@@ -14,7 +14,7 @@ from typing import Final, final
 
 from kvnode.common.limits import HIDDEN_RANGES, LimitError
 from kvnode.common.net.addresses import canonical_ip
-from kvnode.errors import BadRequest, NoLeader, PermissionDenied, Reason, cannot_serve
+from kvnode.errors import BadRequest, NoLeader, NotNow, PermissionDenied, Reason, cannot_serve
 from kvnode.server.api.auth.acl_changes import author_of, with_changes
 from kvnode.server.api.auth.agent_tokens import DEFAULT, DNS, AgentTokens
 from kvnode.server.api.auth.audit import AuditLog, Caller
@@ -221,10 +221,10 @@ class AccessControl:
         return self._find(secret).author.decode("utf-8", "replace") if self.is_enabled else ""
 
     def find_token(self, secret: str) -> Token | None:
-        """Return the token that has this secret, or None if it is unknown or has expired."""
+        """Return the token that has this secret, or None if it is unknown or may have expired."""
         try:
             return self._find(secret).token if self.is_enabled else None
-        except PermissionDenied:
+        except PermissionDenied, NotNow:
             return None
 
     def is_replaced(self, secret: str, token: Token | None) -> bool:
@@ -303,7 +303,7 @@ class AccessControl:
                 found = self._resolve(hashed(secret))
                 self._limit_rules()
             self._token_cache[secret] = found
-        if found.token.expires and found.token.has_expired(self._replica.wall_clock.now()):
+        if found.token.expires and self._replica.wall_clock.judge(found.token.has_expired):
             raise acl_not_found()
         return found
 
@@ -491,7 +491,7 @@ class AccessControl:
         """Return the accessor ID of a token, or an empty string if it is unknown or must not be shown."""
         try:
             return self._find(secret).public_id
-        except PermissionDenied:
+        except PermissionDenied, NotNow:
             return ""
 
     def _person(self, secret: str) -> Person | None:

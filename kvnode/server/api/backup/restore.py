@@ -56,6 +56,7 @@ from kvnode.server.core.store.encoding.catalog import (
     node_key,
     service_key,
 )
+from kvnode.server.core.store.encoding.ttls import stamp_time
 from kvnode.server.core.store.engine import Row
 from kvnode.server.core.store.migration import migration_index
 from kvnode.server.core.store.results import Refused
@@ -117,11 +118,11 @@ async def restore(
 
 def _deadlines(replica: ReplicaFacade, meta: ArchiveMeta, loaded: LoadedArchive) -> Iterable[Row]:
     """Return the rows of the keys' deadlines. Without them, each TTL starts again."""
-    clock, age_s = replica.wall_clock, 0.0
     members = [member.node_id for member in replica.status().members]
-    if meta.saved_at and len(members) == 1 and members == [server[0] for server in meta.servers]:
-        age_s = clock.known().since(meta.saved_at)  # a lone node can date its own archives
-    return deadline_rows(loaded.deadlines, clock.countdown_start_us(), age_s)
+    now, age_us = replica.wall_clock.time(), 0
+    if meta.saved_at and members == [server[0] for server in meta.servers]:
+        age_us = replica.cluster_time().age(meta.index, stamp_time(meta.saved_at))
+    return deadline_rows(loaded.deadlines, now, age_us if len(members) == 1 else None)
 
 
 class _Plan(NamedTuple):

@@ -299,12 +299,14 @@ class Engine(ReadableEngine, Protocol):
         ...
 
     def erasing(
-        self, ranges: Sequence[tuple[bytes, bytes]], usable_bytes: Callable[[], int]
+        self, ranges: Sequence[tuple[bytes, bytes]], usable_bytes: Callable[[], int], age_s: int = 0
     ) -> Erasure:
         """Remove the rows of ``ranges`` that are already overwritten or deleted from every file.
 
         Any thread may run the steps, and writes may continue. A step uses at most ``usable_bytes()`` of
         temporary space. The steps end only when the replaced files are deleted.
+
+        With ``age_s``, the other rows that were replaced that long ago follow in the background.
         """
         ...
 

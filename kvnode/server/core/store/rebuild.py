@@ -13,6 +13,7 @@ from kvnode.common.sensitive import Marks
 from kvnode.errors import CorruptLog, InvariantBroken
 from kvnode.server.core.features import Feature
 from kvnode.server.core.store import admin_log
+from kvnode.server.core.store.cluster_time import TIME_PREFIX
 from kvnode.server.core.store.commands.cluster import read_level
 from kvnode.server.core.store.commands.restore import (
     COUNTDOWN,
@@ -241,7 +242,8 @@ class Rebuild:
         with closing(source.scan(META_KEY, META_KEY + b"\0")) as rows:
             self._former = decode_meta(next(rows)[1])
         self._index = max(index + self._former.index_offset, (self._highest or 0) + 1)
-        self._copy_tables(source, (*KEPT, SENSITIVE))  # an older archive must not reveal values
+        self._copy_tables(source, (*KEPT, TIME_PREFIX))
+        self._copy_tables(source, (SENSITIVE,))  # an older archive must not reveal values
         self._marks = read_marks(source)
         self._continue_admin_log(source, command)
         if self._highest is None:

@@ -20,7 +20,7 @@ Modules:
 - ``listener``: events from the transport. ``codec``: the encoding of commands and results.
 - ``probing``: the requests that servers exchange about health checks.
 - ``long_reads``: limits the disk space that slow readers retain.
-- ``wall_clock``, ``known_time``: the time of day. Every node compares it with the voters' (RC-83).
+- ``wall_clock``: the time of day. Every node compares it with the voters' (RC-83).
 - ``watches``: change notifications. ``isolation``, ``last_contact``: loss of contact with the leader.
 - ``lease``: lease-based reads. ``status``, ``node_query``: the status of this node and of its peers.
 - ``requests``: accepting, queueing, forwarding and completing requests.

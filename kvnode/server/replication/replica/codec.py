@@ -6,7 +6,7 @@ nodes can decode the entry. An unknown type number stops the node (RC-29). New c
 used only once their feature level is in effect (``kvnode.server.core.feature_levels``).
 
 From feature level 2 on, the leader prefixes each command in the log with its wall-clock time. The history
-shows that time, and the countdown of a key's TTL starts at it.
+shows that time.
 """
 
 from typing import Any, Final
@@ -21,7 +21,7 @@ from kvnode.server.core.store.commands.base import WRAPPERS, Command, check_comm
 from kvnode.server.core.store.commands.idempotency import Idempotent
 from kvnode.server.core.store.commands.kv import KvSet
 from kvnode.server.core.store.commands.protections import SetProtections
-from kvnode.server.core.store.commands.purge import PurgeHistory
+from kvnode.server.core.store.commands.purge import PurgeHistory, SweepFiles
 from kvnode.server.core.store.commands.table import KINDS
 from kvnode.server.core.store.encoding.history import STAMP_TIME
 from kvnode.server.core.store.encoding.records import KVPair, named
@@ -51,6 +51,7 @@ assert KvSet not in MAY_BE_NEW, "the fast path encodes all fields"
 _PURGE_START: Final = _pack((_NUMBERS[PurgeHistory], b"", False))[:2]
 _MOVED_PURGE_START: Final = _pack((_NUMBERS[PurgeHistory], b"", False, ()))[:2]
 """The array header and the type number of an encoded purge, without and with ``moved``."""
+_SWEEP_START: Final = _pack((_NUMBERS[SweepFiles], 0))[:2]
 _PROTECTIONS_START: Final = _pack((_NUMBERS[SetProtections], ()))[:2]
 _WRAPPER_BYTES_MAX: Final = 1024
 """The stamp and the wrappers before a command are shorter than this."""
@@ -81,9 +82,9 @@ def _parts(command: Any) -> tuple[Any, ...]:
     return (_NUMBERS[kind], *(as_written(command) if kind in MAY_BE_NEW else command))
 
 
-def stamp_prefix(now: float, *, is_confirmed: bool = False) -> bytes:
-    """Return the prefix for entries that are proposed at this Unix time; see ``stamp_time``."""
-    return bytes((_STAMPED,)) + STAMP_TIME.pack(stamp_time(now, is_confirmed=is_confirmed))
+def stamp_prefix(now: float) -> bytes:
+    """Return the prefix for entries that are proposed at this Unix time."""
+    return bytes((_STAMPED,)) + STAMP_TIME.pack(stamp_time(now))
 
 
 def stamp_of(data: bytes) -> bytes:
@@ -110,15 +111,16 @@ def decode(data: bytes) -> Command:
         ) from error
 
 
-def decode_purge(data: bytes) -> PurgeHistory | None:
-    """Return the purge in a command entry, or None. Few other entries are decoded to decide that."""
+def decode_purge(data: bytes) -> PurgeHistory | SweepFiles | None:
+    """Return the purge or sweep in a command entry, or None. Few other entries are decoded."""
     if (
         data.find(_PURGE_START, 0, _WRAPPER_BYTES_MAX) < 0
         and data.find(_MOVED_PURGE_START, 0, _WRAPPER_BYTES_MAX) < 0
+        and not data.startswith(_SWEEP_START, _STAMP_END)
     ):
         return None
     command = unwrap(decode(data))
-    return command if isinstance(command, PurgeHistory) else None
+    return command if isinstance(command, PurgeHistory | SweepFiles) else None
 
 
 def decode_protections(data: bytes) -> SetProtections | None:

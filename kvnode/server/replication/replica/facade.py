@@ -4,6 +4,7 @@ No task is created per request. A request's callback is called exactly once, in 
 that determines the result, and never from within the call that submitted the request.
 """
 
+from collections.abc import Callable
 from datetime import datetime
 from enum import Enum
 from typing import Any, Final, NamedTuple, Protocol
@@ -14,6 +15,7 @@ from kvnode.server.core.catalog.check_changes import CheckChanges
 from kvnode.server.core.catalog.removals import RecentRemovals
 from kvnode.server.core.raft.types import Index, NodeId, Role, Term
 from kvnode.server.core.store.admin_log import NOBODY, Author
+from kvnode.server.core.store.cluster_time import ClusterTime
 from kvnode.server.core.store.commands.base import Command
 from kvnode.server.core.store.commands.cluster import AutopilotConfiguration
 from kvnode.server.core.store.encoding.records import Session
@@ -23,7 +25,6 @@ from kvnode.server.replication.ports import Done
 from kvnode.server.replication.replica.application_log import ApplicationLog
 from kvnode.server.replication.replica.change_signal import ChangeSignal
 from kvnode.server.replication.replica.isolation import Isolation
-from kvnode.server.replication.replica.known_time import KnownTime
 from kvnode.server.replication.replica.locks.turns import LockTurns
 from kvnode.server.replication.replica.long_reads import LongReads
 from kvnode.server.replication.replica.member_query import MemberQuery
@@ -206,16 +207,12 @@ class TimeOfDay(Protocol):
         """Return the time in UTC."""
         ...
 
-    def has_passed(self, deadline: float, lifetime_s: float) -> bool:
-        """Whether data that expires at a Unix time may be deleted, even if any one clock is wrong."""
+    def judge(self, has_expired: Callable[[datetime], bool]) -> bool:
+        """Return the result of a test at the present time, or raise ``NotNow`` if a clock has just jumped."""
         ...
 
-    def known(self) -> KnownTime:
-        """Return the time that has passed even if any one clock is wrong."""
-        ...
-
-    def countdown_start_us(self) -> int:
-        """Return the time at which a key's countdown may start now."""
+    def read(self, done: Callable[[int, int], None]) -> None:
+        """Call ``done`` with the range in which a quorum's clocks put the Unix time, in microseconds."""
         ...
 
 
@@ -257,6 +254,8 @@ class ReplicaFacade(Protocol):
     """Collects the settings of all members."""
     probing: Probing
     """Connects the health checks that this node runs with its peers."""
+    cluster_time: Callable[[], ClusterTime]
+    """Returns the count of time by which data is deleted."""
 
     @property
     def wall_clock(self) -> TimeOfDay:

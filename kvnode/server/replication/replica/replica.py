@@ -47,6 +47,7 @@ from kvnode.server.replication.replica import node_query
 from kvnode.server.replication.replica.application_log import ApplicationLog
 from kvnode.server.replication.replica.clocks.leader_clock import LeaderClock
 from kvnode.server.replication.replica.clocks.sessions import SessionManager
+from kvnode.server.replication.replica.clocks.timekeeper import Timekeeper
 from kvnode.server.replication.replica.events import NodeEvents
 from kvnode.server.replication.replica.facade import Status
 from kvnode.server.replication.replica.locks.turns import LockTurns
@@ -134,6 +135,9 @@ class Replica:
         members = self.members = Members(
             node, foundation, requests, discover=discover, tried=tried, scale=scale
         )
+        clock, propose_here = LeaderClock(node), partial(requests.intake.write, local_only=True)
+        timekeeper = self.timekeeper = Timekeeper(node, clock, self.wall_clock, propose_here)
+        self.cluster_time = timekeeper.time
         storage = self.storage = Storage(
             node,
             watchers,
@@ -144,10 +148,10 @@ class Replica:
             snapshots=snapshots,
             flusher=flusher,
             awaited=recovery.awaited,
+            time=timekeeper.time,
         )
         # The dispatcher needs the sessions' lock-delays, and the other timers need the dispatcher.
-        clock = LeaderClock(node)
-        sessions = SessionManager(node, clock, partial(requests.intake.write, local_only=True))
+        sessions = SessionManager(node, clock, propose_here)
         self.lock_turns = LockTurns(node, watchers.keys, sessions.delays.is_running)
         sessions.delays.consult(self.lock_turns.queues.proposing)
         dispatch = self.dispatch = Dispatch(
@@ -159,7 +163,7 @@ class Replica:
             requests,
             members,
             clock,
-            self.wall_clock,
+            timekeeper,
             sessions,
             dispatch.dispatcher.propose_now,
         )

@@ -6,8 +6,8 @@ directory to which its data will move. Such a copy is redundant once the same cl
 entry that is at least as recent.
 
 The newest redundant copy is kept for ``old_data_keep_s`` so that an operator can inspect it, unless space
-is short. Its age counts from its modification time, so a clock that was behind shortens that time. All
-other copies, including corrupt data (decision 0008), stay until the operator deletes them.
+is short. A file in it records the index at which it became redundant, and it is as old as that index (RC-83).
+All other copies, including corrupt data (decision 0008), stay until the operator deletes them.
 
 One directory always remains, even if empty. It shows that the volume belonged to a cluster, so the node
 must not bootstrap another one.
@@ -28,6 +28,7 @@ from kvnode.server.replication.ports import Scheduler
 from kvnode.server.replication.space.volume import Trace, Volume
 
 RECEIPT_NAME: Final = "REMOVED"
+_DATE_NAME: Final = "REDUNDANT"
 _RECEIPT_BYTES_MAX: Final = 4096
 INTERVAL_S: Final = 600.0
 SHORT_INTERVAL_S: Final = 5.0
@@ -64,13 +65,13 @@ class QuarantineCleaner:
     """Deletes redundant copies, and names the others for the operator."""
 
     def __init__(
-        self, volume: Volume, scheduler: Scheduler, trace: Trace, expired_until: Callable[[], float]
+        self, volume: Volume, scheduler: Scheduler, trace: Trace, old_upto: Callable[[], float]
     ) -> None:
-        """``expired_until`` returns the Unix time up to which quarantined copies have expired."""
+        """``old_upto`` returns the index up to which quarantined copies have expired."""
         self._volume = volume
         self._scheduler = scheduler
         self._trace = trace
-        self._expired_until = expired_until
+        self._old_upto = old_upto
         self._kept: list[str] = []
         self._is_running = False
         self._due_at = -math.inf
@@ -87,11 +88,12 @@ class QuarantineCleaner:
             f"elsewhere if you need it, then run: find {paths} -mindepth 1 -delete"
         )
 
-    def poll(self, committed: CommittedEntry | None, *, is_short: bool) -> None:
+    def poll(self, committed: CommittedEntry | None, index: int, *, is_short: bool) -> None:
         """Clean up if the interval has passed or the conditions have changed.
 
         Args:
             committed: An entry that the running cluster has committed. With None, nothing is deleted.
+            index: The store's data index.
             is_short: Whether the current data needs the space.
         """
         now, conditions = self._scheduler.time(), (committed is not None, is_short)
@@ -99,8 +101,8 @@ class QuarantineCleaner:
             return
         self._is_running, self._conditions = True, conditions
         self._due_at = now + (SHORT_INTERVAL_S if is_short else INTERVAL_S)
-        expired_until = math.inf if is_short else self._expired_until()
-        self._volume.sweeper.submit(partial(self._clean, committed, expired_until), self._cleaned)
+        old_upto = math.inf if is_short else self._old_upto()
+        self._volume.sweeper.submit(partial(self._clean, committed, index, old_upto), self._cleaned)
 
     def _cleaned(self, outcome: _Outcome | None, error: KvnodeError | None) -> None:
         self._is_running = False
@@ -111,7 +113,7 @@ class QuarantineCleaner:
         if outcome.removed:
             self._trace("old_data_removed", {"paths": outcome.removed})
 
-    def _clean(self, committed: CommittedEntry | None, expired_until: float) -> _Outcome:
+    def _clean(self, committed: CommittedEntry | None, index: int, old_upto: float) -> _Outcome:
         files, path = self._volume.files, self._volume.path
         names = [name for name in files.listdir(path) if name.startswith(QUARANTINE_PREFIX)]
         # A directory's modification time is the time at which the last file was moved into it.
@@ -121,21 +123,33 @@ class QuarantineCleaner:
             if files.is_directory(directory := f"{path}/{name}")
         )
         outcome = _Outcome([], [])
-        for modified_at, directory in copies:
+        for _, directory in copies:
             is_newest = directory == copies[-1][1]
             if parts := files.listdir(directory):
-                is_wanted = is_newest and modified_at > expired_until
-                if is_wanted or not self._is_redundant(directory, committed):
+                if not self._is_redundant(directory, committed) or (
+                    is_newest and old_upto < math.inf and self._date(directory, index) > old_upto
+                ):
                     outcome.kept.append(directory)
                     continue
                 # The receipt goes last, so that an interrupted deletion is resumed.
-                for part in sorted(parts, key=RECEIPT_NAME.__eq__):
+                for part in sorted(
+                    parts, key=lambda name: (name == RECEIPT_NAME, name == _DATE_NAME)
+                ):
                     files.remove_tree(f"{directory}/{part}")
                     files.sync_dir(directory)
                 outcome.removed.append(directory)
             if not is_newest:
                 files.remove_tree(directory)
         return outcome
+
+    def _date(self, directory: str, index: int) -> int:
+        """Return the index at which a copy became redundant. If that is not recorded yet, it is ``index``."""
+        files, path = self._volume.files, f"{directory}/{_DATE_NAME}"
+        if files.exists(path):
+            with suppress(ValueError):
+                return int(read_bounded(files, path, _RECEIPT_BYTES_MAX))
+        write_atomically(files, directory, _DATE_NAME, b"%d" % index)
+        return index
 
     def _is_redundant(self, directory: str, committed: CommittedEntry | None) -> bool:
         files, path = self._volume.files, f"{directory}/{RECEIPT_NAME}"

@@ -10,6 +10,7 @@ from kvnode.server.api.auth.acl_changes import with_changes
 from kvnode.server.api.http.routes.access.acl_crud import plan_method_removal
 from kvnode.server.core.acl.models import hashed
 from kvnode.server.core.store.admin_log import NOBODY
+from kvnode.server.core.store.cluster_time import ClusterTime
 from kvnode.server.core.store.commands.acl import raw_acl_key
 from kvnode.server.core.store.encoding.records import ADMIN_LOG, key_range
 from kvnode.server.core.wire_limits import ENTRY_BYTES_MAX
@@ -130,7 +131,12 @@ async def test_deletion_of_many_tokens_reads_their_role_once(acl_client):
 
 async def test_removal_of_an_expired_token_is_not_blamed_on_a_bystander(acl_client, monkeypatch):
     await acl_client.make("token", Description="brief", ExpirationTTL="1m")
-    monkeypatch.setattr(acl_client.node.replica.wall_clock, "has_passed", lambda *_: True)
+    replica = acl_client.node.replica
+    later = replica.wall_clock.time() + 120
+    monkeypatch.setattr(replica.wall_clock, "time", lambda: later)
+    await acl_client.make("token")
+    assert len(await changes(acl_client, "name=brief")) == 1, "one clock does not decide"
+    monkeypatch.setattr(replica, "cluster_time", lambda: ClusterTime(earliest=int(later * 1e6)))
     await acl_client.make("token")
     expired, _ = await changes(acl_client, "name=brief")
     assert expired["Action"] == "expire"

@@ -4,19 +4,11 @@ import time
 
 import pytest
 
-from kvnode.server.api.backup.archive.deadlines import ttl_fields
-from kvnode.server.core.store.encoding.ttls import Countdown, KeyTtl, stamp_time
-from kvnode.server.replication.replica.known_time import KnownTime, Span
-from kvnode.server.replication.replica.wall_clock import INTERVAL_S
+from kvnode.server.replication.replica.clocks.key_timers import GRACE_S
 from tests.support.released_volumes import FOLDER
 from tests.support.replicas import ME, OTHER
 
 TTL_S, USED_S, SHELVED_S = 1000, 20, 40
-
-
-def countdown(site):
-    [(_, ttl)] = site.node.replica.store.ttls()
-    return ttl.countdown
 
 
 def advance(site, seconds):
@@ -39,9 +31,11 @@ async def saved_by(site):
 
 
 def left_s(site):
-    site.node.replica.wall_clock.read_now()
     advance(site, 0.1)
-    return site.node.replica.wall_clock.known().left_ns(countdown(site)) / 1e9
+    replica = site.node.replica.cluster.leader().replica
+    [(_, ttl)] = replica.store.ttls()
+    time = replica.cluster_time()
+    return (time.deadline(ttl) - time.now) / 1e6
 
 
 @pytest.mark.ci_cases(2)
@@ -55,22 +49,27 @@ async def test_age_of_an_archive_counts_only_between_clusters(new_site, source, 
     other = await new_site(nodes=target, member_id=OTHER if target == 1 else ME)
     use_virtual_time(other, site.node.replica.wall_clock.time() + SHELVED_S - 11)
     await other.restore(archive)
-    lag_s = INTERVAL_S if (source, target) == (3, 1) else 0
-    assert 0 <= left_s(other) - (TTL_S - counted_s) + 0.2 <= 2.5 + lag_s
+    assert 0 <= left_s(other) - (TTL_S - counted_s) + 0.2 <= 3.5
 
 
-@pytest.mark.parametrize(("doubted", "has_deadline"), [(Span(99, 2), False), (Span(90, 9), True)])
-def test_doubted_countdown_is_archived_without_a_deadline(doubted, has_deadline):
-    ttl = KeyTtl(1, 10**12, Countdown(stamp_time(100, is_confirmed=True), 10**12))
-    fields = ttl_fields(ttl, KnownTime((Span(0, 200),), is_confirmed=True, doubted=doubted))
-    assert (b"ExpiresAt" in fields) == has_deadline
+async def test_age_counts_for_a_key_that_was_written_just_before_the_backup(new_site):
+    site = await new_site(nodes=3)
+    use_virtual_time(site, time.time())
+    await site.send("PUT", "/v1/kv/a?ttl=40s")
+    archive = await site.save()
+    advance(site, SHELVED_S + 5)
+    await site.restore(archive)
+    advance(site, GRACE_S - 1)
+    assert site.node.replica.store.count() == 1
+    advance(site, 2)
+    assert site.node.replica.store.count() == 0
 
 
 async def test_lone_node_counts_the_age_of_its_own_archive(site):
     archive = await saved_by(site)
     advance(site, SHELVED_S)
     await site.restore(archive)
-    assert 0 <= left_s(site) - (TTL_S - USED_S - SHELVED_S) + 0.2 <= 2.5
+    assert 0 <= left_s(site) - (TTL_S - USED_S - SHELVED_S) + 0.2 <= 3.5
 
 
 async def test_key_of_an_older_archive_counts_from_the_restore(site):

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from kvnode.common.scheduling.steps import finish
 from kvnode.errors import BadRequest, RemoteProtocolError, VersionTooOld
 from kvnode.server.core.store.admin_log import AdminChange, Author
+from kvnode.server.core.store.cluster_time import ClusterTime
 from kvnode.server.core.store.commands.acl import AclPut, AclWrite, Permitted
 from kvnode.server.core.store.commands.admin_changes import RecordChange
 from kvnode.server.core.store.commands.applied import RecordApply
@@ -37,12 +38,17 @@ from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet, 
 from kvnode.server.core.store.commands.kv_batch import KeyWrite, KvBatch
 from kvnode.server.core.store.commands.kv_copy import KvCopy
 from kvnode.server.core.store.commands.kv_counter import KvAdd
-from kvnode.server.core.store.commands.kv_expiry import KvCountdowns, KvExpire
+from kvnode.server.core.store.commands.kv_expiry import (
+    KvCountdowns,
+    KvDeadlines,
+    KvExpire,
+    MarkTime,
+)
 from kvnode.server.core.store.commands.maintenance import SetMaintenance
 from kvnode.server.core.store.commands.permissions import Access
 from kvnode.server.core.store.commands.probe_report import ReportProbe
 from kvnode.server.core.store.commands.protections import Protections, SetProtections
-from kvnode.server.core.store.commands.purge import ExpireValues, PurgeHistory
+from kvnode.server.core.store.commands.purge import ExpireValues, PurgeHistory, SweepFiles
 from kvnode.server.core.store.commands.quota import SetQuota
 from kvnode.server.core.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
 from kvnode.server.core.store.commands.retention_plan import RetentionPlan
@@ -125,6 +131,9 @@ COMMANDS: list[Command] = [
     KvExpire(((b"k", 7), (b"l", 8))),
     RecordChange(AdminChange("member", "remove", "n", "id", b"{}", b"", Author("a", "ç"))),
     KvCountdowns(10**15, ((b"k", 7, 10**9),)),
+    MarkTime(ClusterTime(9, 10**15, 10**15 + 1, 3, ((7, 9),), ((1, 2),))),
+    KvDeadlines((b"k",)),
+    SweepFiles(600),
     KvBatch((KeyWrite(b"k", 0, b"v", 2**64 - 1, 10**9), KeyWrite(b"l", 7, None))),
     KvCopy(b"a/", b"b/", True, True, False, None, 10, 2**20, 4096),
     *[
@@ -212,6 +221,9 @@ def test_command_numbers_are_never_reused() -> None:
         52: "RecordChange",
         57: "RecordApply",
         37: "KvCountdowns",
+        80: "MarkTime",
+        81: "KvDeadlines",
+        82: "SweepFiles",
         11: "Register",
         12: "Deregister",
         13: "UpdateCheck",
@@ -388,6 +400,7 @@ def test_every_command_of_a_client_requires_a_write_permission() -> None:
     assert DECLARATIONS.keys() - protected - WRAPPERS.keys() == {
         *(ReapTombstones, ReapLockDelays, ReapIdempotencyKeys, TrimHistory, KvExpire),
         *(RaiseLevel, RecordBackup, RecordUse, RestorePiece, RestoreFinish, RestoreDrop),
+        *(MarkTime, KvDeadlines, SweepFiles),
         *(SetProbers, ReportProbe, HandOver, KvCountdowns, RecordChange, ExpireValues),
         SetProtections,
     }, "only nodes propose these"

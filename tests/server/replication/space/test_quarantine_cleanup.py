@@ -26,14 +26,15 @@ class Directory:
     """A data directory on the real file system, and its cleaner."""
 
     def __init__(self, path: Path) -> None:
-        self.path, self.loop, self.expired_until = path, Loop(), -math.inf
+        self.path, self.loop, self.old_upto = path, Loop(), -math.inf
         self.volume = Volume(OsFileSystem(), str(path), Thresholds(1), int, self.loop, self.loop)
+        self.index = 70
         self.events: list[str] = []
         self.cleaner = QuarantineCleaner(
             self.volume,
             self.loop,
             lambda event, _fields: self.events.append(event),
-            lambda: self.expired_until,
+            lambda: self.old_upto,
         )
 
     def quarantine(self, name: str, at: float = 0, *, has_receipt: bool = True) -> Path:
@@ -50,7 +51,7 @@ class Directory:
         self, committed: CommittedEntry | None = REMOVED_AT, *, is_short: bool = False
     ) -> None:
         self.loop.now += INTERVAL_S
-        self.cleaner.poll(committed, is_short=is_short)
+        self.cleaner.poll(committed, self.index, is_short=is_short)
 
 
 @pytest.fixture
@@ -61,11 +62,11 @@ def data(tmp_path: Path) -> Directory:
 
 def test_only_the_newest_copy_is_kept_until_it_expires(data: Directory) -> None:
     *_, newest = (data.quarantine(name, at) for name, at in (("c", 1), ("a", 2), ("b", 3)))
-    data.expired_until = 2.9
+    data.old_upto = 69
     data.clean()
     assert list(data.path.iterdir()) == [newest]
     assert (newest / "state" / "file").exists()
-    data.expired_until = 3
+    data.index, data.old_upto = 90, 70
     data.clean()
     assert list(data.path.rglob("*")) == [newest], "the directory prevents a bootstrap"
     assert data.events == ["old_data_removed"] * 2

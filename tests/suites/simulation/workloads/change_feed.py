@@ -21,12 +21,13 @@ from kvnode.server.core.features import Feature
 from kvnode.server.core.store.commands.base import Command
 from kvnode.server.core.store.commands.history import Changes, HistoryChange, Position, TrimHistory
 from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.server.core.store.commands.purge import ExpireValues, PurgeHistory
+from kvnode.server.core.store.commands.purge import ExpireValues, PurgeHistory, SweepFiles
 from kvnode.server.core.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.server.core.store.encoding.records import KV, KVPair, decode_key, key_range
 from kvnode.server.core.store.results import Value
 from kvnode.server.core.store.store import Store
 from kvnode.server.core.store.stored_changes import stored_changes, value_in
+from kvnode.server.replication.replica.clocks.leader_clock import STEP_MAX_S
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload
@@ -75,7 +76,7 @@ class ChangeFeed(Workload):
     """Writes under ``f/``, and checks the change feed for all keys."""
 
     name = "change feed"
-    commands = (ExpireValues, PurgeHistory, TrimHistory)
+    commands = (ExpireValues, PurgeHistory, SweepFiles, TrimHistory)
 
     def __init__(self, bench: Bench) -> None:
         super().__init__(bench)
@@ -136,9 +137,12 @@ class ChangeFeed(Workload):
         for changed_at, key in command.changes:
             made_at = self._made_at[changed_at]
             age_s = bench.now - made_at
-            # A wrong time of day and a jump of the monotonic clock together are two wrong clocks.
-            has_two_faults = "wrong_time" in bench.swarm.faults and bench.steps_since(made_at)
-            if age_s * bench.clock_rate_max < bench.swarm.history_keep_s and not has_two_faults:
+            most_s = age_s * bench.clock_rate_max + bench.steps_since(made_at) * STEP_MAX_S
+            # For the last release, a wrong time of day and a jump of the monotonic clock are two faults.
+            is_excused = bench.swarm.release and "wrong_time" in bench.swarm.faults
+            if most_s < bench.swarm.history_keep_s and not (
+                is_excused and bench.steps_since(made_at)
+            ):
                 raise Violation(f"the value of {key!r} at {changed_at} expired after {age_s:.1f} s")
             if (old := self._as_of(key, changed_at - 1)) is not None:
                 self._purged_at.setdefault((key, old.modify_index), index)

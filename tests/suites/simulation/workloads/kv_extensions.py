@@ -4,6 +4,7 @@ An independent model checks these invariants against the log order and true time
 
 - A key expires only after its full TTL has passed since its client sent it, under any leader and with
   one wrong wall clock. A rewritten key does not expire at its old deadline.
+  It is late by a bounded part of the time in which the cluster served.
   After faults stop, every key with a TTL eventually expires.
 - A retried write with an idempotency key is applied once. Each counter value is returned for one
   idempotency key only, and the counter equals the number of those keys.
@@ -20,7 +21,12 @@ from kvnode.server.core.store.commands.kv import KvDelete, KvSet
 from kvnode.server.core.store.commands.kv_batch import KeyWrite, KvBatch
 from kvnode.server.core.store.commands.kv_copy import KvCopy
 from kvnode.server.core.store.commands.kv_counter import KvAdd
-from kvnode.server.core.store.commands.kv_expiry import KvCountdowns, KvExpire
+from kvnode.server.core.store.commands.kv_expiry import (
+    KvCountdowns,
+    KvDeadlines,
+    KvExpire,
+    MarkTime,
+)
 from kvnode.server.core.store.commands.sessions import KvPut
 from kvnode.server.core.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.server.core.store.results import Result, Value
@@ -38,6 +44,8 @@ COUNTER = b"n/counter"
 TIMED_KEYS = 5
 SIDES = (b"m/a/", b"m/b/")
 NAMES = tuple(b"%d" % number for number in range(5))
+MARK_GAP_S = 1.5
+LATE_S = 5.0
 OPEN_MAX = 12
 """Limit on writes with an unknown outcome that are being retried."""
 
@@ -51,6 +59,8 @@ class _Time:
     began: float
     """True time at which the client sent it."""
     ttl_s: float
+    served_s: float = 0.0
+    """True time in which marks kept coming, since the write or the last outage."""
 
 
 class KvExtensions(Workload):
@@ -64,6 +74,8 @@ class KvExtensions(Workload):
         KvCopy,
         KvExpire,
         KvCountdowns,
+        KvDeadlines,
+        MarkTime,
         Idempotent,
         ReapIdempotencyKeys,
     )
@@ -80,6 +92,8 @@ class KvExtensions(Workload):
         """Maps each idempotency key to the counter value that its write returned."""
         self._forgotten = 0
         """Number of idempotency keys that the leader has expired."""
+        self._last_mark = 0.0, 0
+        """The true time of the last mark, and its ``resumed``."""
         self._moving = False
         """Whether the keys to be moved have been created."""
 
@@ -188,6 +202,15 @@ class KvExtensions(Workload):
         if most < time.ttl_s - 1e-6:
             raise Violation(f"{node.name} deletes {key!r} of {time} at {bench.now}")
 
+    def _check_lateness(self, resumed: int) -> None:
+        bench, (marked_at, before) = self.bench, self._last_mark
+        self._last_mark, gap_s = (bench.now, resumed), bench.now - marked_at
+        for key, time in self._times.items():
+            time.served_s += gap_s if gap_s <= MARK_GAP_S else 0
+            time.served_s *= resumed == before
+            if time.served_s * bench.clock_rate_min > time.ttl_s + LATE_S:
+                raise Violation(f"{key!r} of {time} has not expired at {bench.now}")
+
     # -- the log ------------------------------------------------------------------------------
 
     def committed(self, index: int, command: Command, value: Value) -> None:
@@ -201,6 +224,8 @@ class KvExtensions(Workload):
                 self._times[key] = _Time(index, self._sent[ttl_ns], ttl_ns / 1e9)
             case KvSet(key=key) | KvDelete(key=key):
                 self._times.pop(key, None)
+            case MarkTime(time):
+                self._check_lateness(time.resumed)
             case KvExpire(keys):
                 self._expired(index, keys, value)
             case KvCopy(source=source) if source.startswith(b"m/"):

@@ -1,18 +1,19 @@
 """The deadlines of keys with a TTL, in an archive.
 
-A key records the time that was left when it was saved. It records its deadline too, if several clocks vouch
-for it. The age of an archive therefore counts only where no single clock decides it (RC-83).
+A key records the time that it had left. It also records the Unix time at which that ends, if several clocks
+vouch for it. A restore stages both, and the leader counts the archive's age as far as a quorum's clocks
+prove it (RC-83).
 """
 
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from kvnode.server.api.backup.archive.state import Fields, number
+from kvnode.server.core.store.cluster_time import ClusterTime
 from kvnode.server.core.store.commands.restore import countdown_row
 from kvnode.server.core.store.encoding.ttls import Countdown, KeyTtl, stamp_time
 from kvnode.server.core.store.encoding.validation import INT64_MAX
 from kvnode.server.core.store.engine import Row
-from kvnode.server.replication.replica.known_time import KnownTime
 
 
 class ArchivedDeadline(NamedTuple):
@@ -24,18 +25,17 @@ class ArchivedDeadline(NamedTuple):
     """The Unix time, or 0 if it was not confirmed."""
 
 
-def ttl_fields(ttl: KeyTtl, known: KnownTime) -> Fields:
+def ttl_fields(ttl: KeyTtl, time: ClusterTime) -> Fields:
     """Return the fields that only kvnode writes for a key with a TTL."""
-    fields: Fields = {b"TTL": ttl.ttl_ns}
-    if (countdown := ttl.countdown) is not None:
-        fields[b"TTLLeft"] = known.left_ns(countdown)
-        if countdown.is_confirmed and known.can_read(countdown.at_us):
-            fields[b"ExpiresAt"] = countdown.at_us + countdown.left_ns // 1000
+    left_ns = min(max(0, time.deadline(ttl) - time.now) * 1000, ttl.ttl_ns)
+    fields: Fields = {b"TTL": ttl.ttl_ns, b"TTLLeft": left_ns}
+    if time.latest:
+        fields[b"ExpiresAt"] = time.latest + left_ns // 1000
     return fields
 
 
 def archived_deadline(key: bytes, fields: Fields) -> ArchivedDeadline | None:
-    """Read ``ttl_fields``. Return None for a key without a countdown.
+    """Read ``ttl_fields``. Return None for a key whose TTL starts again.
 
     Raises:
         BadArchive: A field is invalid.
@@ -47,18 +47,18 @@ def archived_deadline(key: bytes, fields: Fields) -> ArchivedDeadline | None:
 
 
 def deadline_rows(
-    deadlines: Iterable[ArchivedDeadline], now_us: int, age_s: float
+    deadlines: Iterable[ArchivedDeadline], now: float, lone_age_us: int | None
 ) -> Iterator[Row]:
     """Yield the rows that stage the deadlines.
 
     Args:
         deadlines: In the order of their keys.
-        now_us: The ``stamp_time`` of the restore.
-        age_s: The age of the archive, at least.
+        now: The Unix time of the restore, by which a node of level 8 would continue.
+        lone_age_us: On a lone node, which has no clocks to compare, the age of the archive that it knows.
     """
     for key, left_ns, deadline_us in deadlines:
-        countdown = Countdown(now_us, max(0, left_ns - int(age_s * 1e9)))
-        if deadline_us and countdown.is_confirmed:
-            at_us = stamp_time(deadline_us / 1e6 - left_ns / 1e9, is_confirmed=True)
-            countdown = Countdown(at_us, left_ns)
+        if deadline_us and lone_age_us is None:
+            countdown = Countdown(max(0, deadline_us - left_ns // 1000) | 1, left_ns)
+        else:
+            countdown = Countdown(stamp_time(now), max(0, left_ns - (lone_age_us or 0) * 1000))
         yield countdown_row(key, countdown)

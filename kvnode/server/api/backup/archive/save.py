@@ -23,6 +23,7 @@ from kvnode.server.api.backup.archive.state import (
     write_record,
 )
 from kvnode.server.core.catalog.prepared_queries import find_all, is_alive
+from kvnode.server.core.store.cluster_time import ClusterTime, read_time
 from kvnode.server.core.store.commands.protections import Protections
 from kvnode.server.core.store.encoding.records import (
     DELAYS,
@@ -42,7 +43,6 @@ from kvnode.server.core.store.encoding.records import (
 from kvnode.server.core.store.encoding.records import KV as KEYS
 from kvnode.server.core.store.encoding.ttls import KeyTtl, decode_ttl
 from kvnode.server.core.store.view import View
-from kvnode.server.replication.replica.known_time import KnownTime
 
 CHUNK_BYTES: Final = 256 << 10
 
@@ -50,7 +50,7 @@ CHUNK_BYTES: Final = 256 << 10
 def state_chunks(
     view: View,
     datacenter: str = "dc1",
-    known: KnownTime | None = None,
+    saved_at: tuple[int, int] = (0, 0),
     *,
     secrets: bool = True,
     protections: Protections | None = None,
@@ -63,13 +63,14 @@ def state_chunks(
     Args:
         view: The content. The caller closes it.
         datacenter: The name of the datacenter, which Consul stores with every node.
-        known: Tells how much is left of each key's TTL. By default, no time has passed.
+        saved_at: The result of ``WallClock.read``, after the view was opened.
         secrets: Include the secrets of tokens, and not only their hashes.
         protections: Those of the cluster.
     """
     parts = [pack({b"LastIndex": view.meta.data_index, **_header(view, protections)})]
     size = len(parts[0])
-    for record in _records(view, datacenter, known or KnownTime(), secrets=secrets):
+    time = read_time(view.get)._replace(earliest=saved_at[0], latest=saved_at[1])
+    for record in _records(view, datacenter, time, secrets=secrets):
         parts.append(record)
         size += len(record)
         if size >= CHUNK_BYTES:
@@ -89,7 +90,7 @@ def _header(view: View, protections: Protections | None) -> Fields:
     return {EXTRA: fields} if fields else {}
 
 
-def _records(view: View, datacenter: str, known: KnownTime, *, secrets: bool) -> Iterator[bytes]:
+def _records(view: View, datacenter: str, time: ClusterTime, *, secrets: bool) -> Iterator[bytes]:
     """Yield the records in Consul's order."""
     yield from catalog_records(view, datacenter)
     for raw, record in view.rows(SESSIONS):
@@ -98,7 +99,7 @@ def _records(view: View, datacenter: str, known: KnownTime, *, secrets: bool) ->
         fields = _fields(decode_key(raw, record))
         if ttl := ttl_of(record):
             row = find(view.get, TTLS + raw[1:], decode_ttl)
-            fields[EXTRA] = ttl_fields(row or KeyTtl(*ttl), known)
+            fields[EXTRA] = ttl_fields(row or KeyTtl(*ttl), time)
         yield write_record(KV, fields)
     trees = {raw[1:]: decode_tombstone(raw, record) for raw, record in view.rows(TREE_TOMBSTONES)}
     for raw, record in view.rows(TOMBSTONES):

@@ -1,4 +1,4 @@
-"""Deletes keys whose TTL has passed, and records when the others expire.
+"""Records the passing of time, and deletes the keys whose TTL has passed.
 
 The handlers never read a clock (RC-28). A TTL is stored with its key, and the leader runs the timer.
 """
@@ -9,6 +9,7 @@ from kvnode.common.scheduling.steps import Steps
 from kvnode.server.core.feature_levels import since
 from kvnode.server.core.features import Feature
 from kvnode.server.core.store.batch import Batch
+from kvnode.server.core.store.cluster_time import ClusterTime, read_time, time_rows
 from kvnode.server.core.store.commands.base import INTERNAL, applies
 from kvnode.server.core.store.commands.kv import drop_key
 from kvnode.server.core.store.encoding.records import KV, TTLS, Cause, find, ttl_of
@@ -44,9 +45,43 @@ def expire_keys(batch: Batch, index: int, command: KvExpire) -> Steps[Result]:
     return Result(deleted, index)
 
 
+@since(Feature.CLUSTER_TIME)
+class MarkTime(NamedTuple):
+    """Record a later time. Result: True."""
+
+    time: ClusterTime
+    """Without the marks that earlier entries have stored."""
+
+
+@applies(MarkTime, 80, INTERNAL)
+def mark_time(batch: Batch, index: int, command: MarkTime) -> Result:
+    """Store the count, and add the marks."""
+    batch.overlay.update(time_rows(batch.get, command.time))
+    return Result(True, index)
+
+
+@since(Feature.CLUSTER_TIME)
+class KvDeadlines(NamedTuple):
+    """Store the deadlines that the marks give some keys, before those marks are thinned. Result: True."""
+
+    keys: Annotated[tuple[bytes, ...], at_most(EXPIRE_KEYS_MAX)]
+
+
+@applies(KvDeadlines, 81, INTERNAL)
+def store_deadlines(batch: Batch, index: int, command: KvDeadlines) -> Steps[Result]:
+    """Store the deadline of each key whose TTL precedes a mark."""
+    time = read_time(batch.get)
+    for key in command.keys:
+        ttl = find(batch.get, TTLS + key, decode_ttl)
+        if ttl is not None and ttl.since <= time.marked_upto:
+            batch.overlay[TTLS + key] = ttl._replace(deadline=time.deadline(ttl)).encode()
+        yield
+    return Result(True, index)
+
+
 @since(Feature.KEY_DEADLINES)
 class KvCountdowns(NamedTuple):
-    """Store what remains of the leader's timers, for keys that lack a usable countdown. Result: True."""
+    """Store what remains of the leader's timers. Only release 0.10.0 proposes it. Result: True."""
 
     at_us: Int63
     keys: Annotated[tuple[tuple[bytes, int, Int63], ...], at_most(EXPIRE_KEYS_MAX)]

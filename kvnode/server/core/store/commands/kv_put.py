@@ -218,9 +218,9 @@ def put_pair(
 
 
 def _countdown(batch: Batch, cause: int, ttl_ns: int) -> Countdown | None:
-    """Start a countdown at the entry's time. A copy gets none, because it may be precomputed without that."""
+    """At level 8, start a countdown at the entry's time. A copy gets none, because it may be precomputed."""
     if cause in (Cause.COPY, Cause.MOVE) or not batch.stamp:
         return None
-    if read_level(batch.get) < Feature.KEY_DEADLINES.level:
+    if read_level(batch.get) != Feature.KEY_DEADLINES.level:
         return None
     return Countdown(STAMP_TIME.unpack_from(batch.stamp)[0], ttl_ns)

@@ -40,6 +40,7 @@ from kvnode.server.core.store.encoding.records import (
 from kvnode.server.core.store.encoding.retention import (
     EXPIRY_KEY,
     STATE_KEY,
+    SWEEP_KEY,
     Worth,
     decode_retained,
     decode_retained_key,
@@ -117,7 +118,7 @@ class ExpireValues(NamedTuple):
     """The index and key of each change, in order. No earlier change has a value."""
     marked_at: Int63 = 0
     marked_us: Int63 = 0
-    """Unless they are 0, the new ``Expiry.marked_at`` and ``Expiry.marked_us``."""
+    """Unless they are 0, the new fields of ``Expiry``. Only release 0.10.0 sets them."""
 
 
 @applies(ExpireValues, 29, INTERNAL)
@@ -132,6 +133,22 @@ def expire_values(batch: Batch, index: int, command: ExpireValues) -> Steps[Resu
         state = state._replace(marked_at=command.marked_at, marked_us=command.marked_us)
     batch.overlay[EXPIRY_KEY] = encode_summary(EXPIRY_KEY, state)
     return Result(eraser.finish(), index)
+
+
+@since(Feature.CLUSTER_TIME)
+class SweepFiles(NamedTuple):
+    """Make every node remove expired values from its files (``replica.state.purges``). Result: True."""
+
+    age_s: Int63
+    """The age beyond which the replaced rows of the keys' own table must go too."""
+
+
+@applies(SweepFiles, 82, INTERNAL)
+def sweep_files(batch: Batch, index: int, _command: SweepFiles) -> Result:
+    """Record the sweep, so that any leader knows when the next one is due."""
+    state = index, read_expiry(batch.get).next_change
+    batch.overlay[SWEEP_KEY] = encode_summary(SWEEP_KEY, state)
+    return Result(True, index)
 
 
 class _Eraser:

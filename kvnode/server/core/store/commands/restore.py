@@ -11,8 +11,8 @@ before that step leaves the old engine, and the entry is applied again.
 
 Pieces hold rows of the tables in ``rebuild.ORDER``, each in byte order. Every node computes the derived ones.
 Quotas are replaced together with the keys, and their usage is counted again. Client limits are replaced too.
-Cluster parameters, events, idempotency keys and the record of administrative changes are never replaced, and
-the history of keys starts again.
+Cluster parameters, the count of time, events, idempotency keys and the record of administrative changes are
+never replaced, and the history of keys starts again.
 
 There are two kinds of restore:
 

@@ -35,6 +35,7 @@ DELETION_GAPS_KEY: Final = RETENTION + b"d"
 CHANGE_GAPS_KEY: Final = RETENTION + b"w"
 COVERAGE_KEY: Final = RETENTION + b"v"
 EXPIRY_KEY: Final = RETENTION + b"e"
+SWEEP_KEY: Final = RETENTION + b"s"
 
 _VERSION: Final = 1
 _KEY_HEAD: Final = Struct(">BQ")
@@ -100,7 +101,7 @@ class Expiry(NamedTuple):
     """The index at which an upgrade introduced the limit. Earlier changes count from that entry."""
     marked_at: int = 0
     marked_us: int = 0
-    """A stamp's time at which the changes up to ``marked_at`` had been made."""
+    """A stamp by which the changes up to ``marked_at`` had been made. Only feature level 8 sets it."""
     next_change: ChangeId = (0, b"")
     """No earlier change has a value."""
 
@@ -163,6 +164,12 @@ def read_expiry(get: Get) -> Expiry:
     """Return the state of the age limit."""
     row = get(EXPIRY_KEY)
     return Expiry() if row is None else Expiry(*decode_summary(EXPIRY_KEY, row))
+
+
+def read_sweep(get: Get) -> tuple[int, ChangeId]:
+    """Return the index of the last ``SweepFiles``, and the ``Expiry.next_change`` at that time."""
+    row = get(SWEEP_KEY)
+    return (0, Expiry().next_change) if row is None else decode_summary(SWEEP_KEY, row)
 
 
 def first_state(floor: int) -> bytes:

@@ -47,7 +47,7 @@ class RetentionPolicy:
         state: Retention,
         oldest: list[Row],
         share: Share,
-        is_old: Callable[[int], bool],
+        is_old: Callable[[int, int], bool],
         excess_bytes: int,
     ) -> Steps[RetentionPlan]:
         """Plan a trim.
@@ -57,7 +57,7 @@ class RetentionPolicy:
             state: The counters of the retained changes.
             oldest: The ``oldest_changes`` that leave the window, if any.
             share: The limits for retained changes.
-            is_old: Whether changes of a ``stamp_time`` are no longer worth keeping.
+            is_old: Whether the changes of an index and a stamp are no longer worth keeping.
             excess_bytes: The size of the retained changes to evict even if they are within their share.
         """
         level = read_level(engine.get)

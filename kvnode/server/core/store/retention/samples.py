@@ -10,7 +10,7 @@ SAMPLES_MAX: Final = 256
 
 
 class Samples:
-    """The stored samples, and those that one trim adds. Each time is a ``stamp_time``."""
+    """The stored samples, and those that one trim adds."""
 
     def __init__(self, get: Get) -> None:
         self._samples = read_samples(get)
@@ -28,9 +28,9 @@ class Samples:
         position = bisect_right(self._samples, time_us, key=lambda sample: sample[1])
         return self._samples[max(0, position - 1)][0] if self._samples else 0
 
-    def horizon(self, is_old: Callable[[int], bool]) -> int:
-        """Return the highest sampled index whose time is old, or 0."""
-        return max([index for index, time_us in self._samples if is_old(time_us)], default=0)
+    def horizon(self, is_old: Callable[[int, int], bool]) -> int:
+        """Return the highest sampled index that is old, or 0."""
+        return max([index for index, time_us in self._samples if is_old(index, time_us)], default=0)
 
     def packed(self, reach: int) -> bytes:
         """Return the samples from ``reach`` on, thinned so that their distance grows with their age."""

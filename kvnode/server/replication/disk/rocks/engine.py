@@ -706,11 +706,11 @@ class RocksEngine:
                     self._db.compact_range(start, stop)
 
     def erasing(
-        self, ranges: Sequence[tuple[bytes, bytes]], usable_bytes: Callable[[], int]
+        self, ranges: Sequence[tuple[bytes, bytes]], usable_bytes: Callable[[], int], age_s: int = 0
     ) -> Erasure:
         """Remove replaced rows from every file, in steps; see ``Engine``."""
         steps = erase(
-            self._db, self._bursts, self.snapshots, ranges, usable_bytes, self._file_bytes
+            self._db, self._bursts, self.snapshots, ranges, usable_bytes, self._file_bytes, age_s
         )
         while outcomes := self._erase_step(steps):
             yield outcomes[0]

@@ -42,6 +42,7 @@ def erase(
     ranges: Sequence[tuple[bytes, bytes]],
     usable_bytes: Callable[[], int],
     file_bytes: int,
+    age_s: int,
 ) -> Erasure:
     """Implement ``Engine.erasing``. ``snapshots`` is the engine's live set of open snapshots."""
     older = set(snapshots)
@@ -51,6 +52,9 @@ def erase(
     with bursts.suspended():
         while database.property_int_value("rocksdb.cur-size-all-mem-tables") > usable_bytes():
             yield Obstacle.SPACE
+        if age_s:
+            # RocksDB merges changes of that age into the files below them. A busy engine has done so anyway.
+            database.set_options({"ttl": str(age_s)})
         database.flush()
         while database.property_int_value("rocksdb.num-blob-files"):
             check_background(database)

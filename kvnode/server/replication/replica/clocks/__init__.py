@@ -5,6 +5,7 @@ clock (``leader_clock``), which excludes pauses of the process, because renewals
 during a pause. The clock starts the timers when this node becomes the leader and stops them when it
 steps down.
 
+- ``timekeeper``: continues the cluster's count of time, which outlasts the leader (RC-83).
 - ``deadlines``: the deadline heap that the timers use.
 - ``session_timers``, ``sessions``: session expiry. ``renewals``: requests to renew a session.
 - ``key_timers``: keys with a TTL. ``check_timers``: local health checks.

@@ -153,7 +153,7 @@ class CheckTimers:
             if not succeeded:
                 deadlines.retry(key, self._clock.now + RETRY_S)
 
-        self._propose(command, self._clock.in_this_term(done))
+        self._propose(command, self._clock.in_this_term(done, self))
 
 
 def _expired_output(before: str) -> str:

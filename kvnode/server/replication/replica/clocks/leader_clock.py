@@ -1,6 +1,7 @@
 """The clock by which the leader expires sessions, checks and keys (RC-61)."""
 
 import math
+from collections import Counter
 from collections.abc import Callable
 from typing import Final, Protocol
 
@@ -51,8 +52,9 @@ class LeaderClock:
         term: The term in which this node is the leader, or None if it is not the leader.
         inherited_index: The end of the log when that term began. The store may not have applied it yet.
         now: The seconds counted up to the last ``advance``.
-        outage_ended: The value of ``now`` at the end of the last outage or restore. Between terms, ``now``
-            stands still, so this moves back instead.
+        ran: The same, but including the periods in which clients could not renew.
+        resumed_at: The monotonic time at which the last outage ended, as far as this node can tell. Its own
+            start or pause looks the same.
     """
 
     def __init__(self, node: NodeContext) -> None:
@@ -61,12 +63,11 @@ class LeaderClock:
         self._timers: tuple[LeaderTimers, ...] = ()
         self.term: Term | None = None
         self.inherited_index = 0
-        self.now = 0.0
-        self.outage_ended = -math.inf
+        self.now = self.ran = 0.0
+        self.resumed_at = -math.inf
         self._served_at = -math.inf
         """The last time at which this node knew a leader, and as the leader could serve renewals."""
-        self._resumed_at = -math.inf
-        """The end of a gap in ``_served_at``. A follower cannot tell its own pause from an outage."""
+        self._in_flight = Counter[LeaderTimers | None]()
         self._advanced_at = 0.0
         self._applied = 0
         """The store's applied index at the previous tick."""
@@ -86,9 +87,8 @@ class LeaderClock:
         if term == self.term:
             return
         self.term, self.inherited_index = term, node.raft.log.last_index
-        time = node.scheduler.time()
-        self.outage_ended -= time - self._advanced_at
-        self._advanced_at = self._moved_at = time
+        self._advanced_at = self._moved_at = node.scheduler.time()
+        self._in_flight.clear()
         self._is_stopped = False
         for timers in self._timers:
             if term is None:
@@ -100,22 +100,20 @@ class LeaderClock:
         """Advance the clock and run the timers if this node is the leader."""
         self.follow()
         node, time = self._node, self._node.scheduler.time()
-        if self.term is None and node.raft.leader_id is not None:
-            if OUTAGE_MIN_S < time - self._served_at < math.inf:
-                self._resumed_at = time
-            self._served_at = time
-        if self.term is None or not node.raft.has_term_commit:
-            return
-        self._is_stopped = self._is_blocked()
-        self.advance()
-        if self._is_stopped:
+        if self.term is None:
+            is_served = node.raft.leader_id is not None
+        elif is_served := node.raft.has_term_commit:
+            self._is_stopped = self._is_blocked()
+            self.advance()
+            is_served = not self._is_stopped
+        if not is_served:
             return
         if time - self._served_at > OUTAGE_MIN_S:
-            self._resumed_at = time
-        self.outage_ended = max(self.outage_ended, self.now - (time - self._resumed_at))
-        self._served_at, self._resumed_at = time, -math.inf
-        for timers in self._timers:
-            timers.run()
+            self.resumed_at = time
+        self._served_at = time
+        for timers in self._timers if self.term is not None else ():
+            if not self._in_flight[timers]:
+                timers.run()
 
     def _is_blocked(self) -> bool:
         """Whether renewals are blocked, by a full volume, the level floor or a stall in applying entries."""
@@ -132,21 +130,28 @@ class LeaderClock:
         early.
         """
         time = self._node.scheduler.time()
+        step_s = min(max(0.0, time - self._advanced_at), STEP_MAX_S)
+        self.ran += step_s
         if not self._is_stopped:
-            self.now += min(max(0.0, time - self._advanced_at), STEP_MAX_S)
+            self.now += step_s
         self._advanced_at = time
         return self.now
 
-    def in_this_term(self, done: Callable[[bool], None]) -> Done[Result]:
+    def in_this_term(
+        self, done: Callable[[bool], None], timers: LeaderTimers | None = None
+    ) -> Done[Result]:
         """Return a callback for a proposal that calls ``done`` with whether the command succeeded.
 
-        ``done`` is not called if this node has lost leadership in the meantime, because that clears all
-        timers.
+        Until then ``timers`` do not run, so a mass expiry never queues more than one tick's entries ahead of
+        a client's write. ``done`` is not called if this node has lost leadership in the meantime, because
+        that clears all timers.
         """
         term = self.term
+        self._in_flight[timers] += 1
 
         def on_result(_result: Result | None, error: KvnodeError | None) -> None:
             if self.term == term:
+                self._in_flight[timers] -= 1
                 done(error is None)
 
         return on_result

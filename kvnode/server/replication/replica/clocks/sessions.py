@@ -127,14 +127,15 @@ class SessionManager:
                 else f"the session was not renewed within its TTL of {session.ttl}"
             )
 
-        @self._clock.in_this_term
         def retry_if_failed(succeeded: bool) -> None:
             if not succeeded:
                 self.timers.failed(session_id)
 
+        ended = self._clock.in_this_term(retry_if_failed, self)
+
         def done(result: Result | None, error: KvnodeError | None) -> None:
             self.expiring.pop(session_id, None)
-            retry_if_failed(result, error)
+            ended(result, error)
 
         self._propose(SessionDestroy(session_id), done)
 

@@ -238,8 +238,7 @@ class Dispatcher:
 
     def _stamped(self, commands: list[bytes]) -> list[bytes]:
         """Prefix encoded commands with the current time."""
-        time = self._wall_clock.time()
-        prefix = stamp_prefix(time, is_confirmed=self._wall_clock.confirms(time))
+        prefix = stamp_prefix(self._wall_clock.time())
         return [prefix + data for data in commands]
 
     def _check(self, batch: list[WriteRequest]) -> tuple[list[WriteRequest], list[bytes]]:

@@ -8,6 +8,7 @@ from typing import Final
 from kvnode.common.conditions import Severity, declare
 from kvnode.common.scheduling.steps import Job
 from kvnode.errors import KvnodeError
+from kvnode.server.core.store.cluster_time import SECOND, ClusterTime
 from kvnode.server.replication.replica.membership.operation.lag import LagMonitor
 from kvnode.server.replication.replica.node import NodeContext
 from kvnode.server.replication.replica.requests.intake import READ_INDEX
@@ -16,7 +17,6 @@ from kvnode.server.replication.replica.state.housekeeping import Housekeeper
 from kvnode.server.replication.replica.state.shortage_reports import ShortageReporter, ShortMembers
 from kvnode.server.replication.replica.state.snapshot_sender import SnapshotSender
 from kvnode.server.replication.replica.state.snapshot_space import SnapshotSpace
-from kvnode.server.replication.replica.wall_clock import WallClock
 from kvnode.server.replication.space.file_merger import FileMerger
 from kvnode.server.replication.space.low_space import (
     FREE_SPACE,
@@ -29,8 +29,6 @@ from kvnode.server.replication.space.quarantine_cleanup import CommittedEntry, Q
 from kvnode.server.replication.space.reclaimer import Reclaimer, StoreUsage
 
 _VOLUME_FULL: Final = "the volume is full: no log entries are accepted until space is freed"
-_CLOCK_MARGIN_S: Final = 30.0
-"""The other members' clocks confirm a time only after a delay."""
 
 _SPACE_SHORT: Final = declare(
     "space_short",
@@ -56,7 +54,7 @@ class DiskSpace:
         *,
         on_measured: Callable[[], None],
         is_borrowing: Callable[[], bool],
-        wall_clock: WallClock,
+        time: Callable[[], ClusterTime],
     ) -> None:
         """``on_measured`` is called once the node has published a new measurement.
 
@@ -74,7 +72,7 @@ class DiskSpace:
         self._is_blocked = False
         """Whether this node has no space for more data, or is still loading a snapshot because of that."""
         self._is_paused = False
-        self._wall_clock = wall_clock
+        self._time = time
         self._confirmed: CommittedEntry | None = None
         """An entry that the leader has reported as committed before this node caught up."""
         self._is_querying = False
@@ -87,7 +85,7 @@ class DiskSpace:
             step=lambda after: node.store.engine.reclaim(after, volume.free_bytes()),
         )
         self._merger = FileMerger(volume, node.scheduler, node.trace, self._plan_file_merge)
-        self._cleaner = QuarantineCleaner(volume, node.scheduler, node.trace, self._expired_until)
+        self._cleaner = QuarantineCleaner(volume, node.scheduler, node.trace, self._old_upto)
         self.monitor = DiskSpaceMonitor(
             volume,
             node.scheduler,
@@ -167,7 +165,7 @@ class DiskSpace:
                 or node.space_state.is_short
                 or self._snapshot_space.shortage
             )
-            self._cleaner.poll(self._committed(is_short), is_short=is_short)
+            self._cleaner.poll(self._committed(is_short), node.store.data_index, is_short=is_short)
 
     def _usage(self) -> StoreUsage | None:
         node, store = self._node, self._node.store
@@ -207,9 +205,7 @@ class DiskSpace:
         if index is not None:
             self._confirmed = CommittedEntry(self._node.cluster_id, term, index)
 
-    def _expired_until(self) -> float:
-        """Return the time up to which old copies have expired. The local clock may be ahead (RC-83)."""
-        keep_s, clock = self._node.settings.old_data_keep_s, self._wall_clock
-        if not keep_s:
-            return math.inf
-        return min(clock.local() - keep_s, clock.known().before(keep_s)) - _CLOCK_MARGIN_S
+    def _old_upto(self) -> float:
+        """Return the index up to which old copies have expired."""
+        keep_s = self._node.settings.old_data_keep_s
+        return self._time().old_upto(keep_s * SECOND) if keep_s else math.inf

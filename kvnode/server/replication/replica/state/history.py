@@ -13,6 +13,7 @@ from typing import Final
 from kvnode.common.scheduling.steps import Steps
 from kvnode.errors import KvnodeError
 from kvnode.server.core.raft.types import Role
+from kvnode.server.core.store.cluster_time import SECOND, ClusterTime
 from kvnode.server.core.store.commands.history import TrimHistory
 from kvnode.server.core.store.encoding.retention import read_retention
 from kvnode.server.core.store.engine import Engine
@@ -20,7 +21,6 @@ from kvnode.server.core.store.results import Result
 from kvnode.server.core.store.retention.policy import RetentionPolicy
 from kvnode.server.core.store.retention.share import Share
 from kvnode.server.core.store.revisions import oldest_changes, trim_bound
-from kvnode.server.replication.replica.known_time import KnownTime
 from kvnode.server.replication.replica.node import NodeContext
 from kvnode.server.replication.replica.requests.intake import Intake
 from kvnode.server.replication.space.history_limit import HistoryLimit
@@ -41,13 +41,13 @@ class HistoryTrimmer:
         self,
         node: NodeContext,
         intake: Intake,
-        known_time: Callable[[], KnownTime],
+        time: Callable[[], ClusterTime],
         may_find_successor: Callable[[], bool],
     ) -> None:
-        """The callbacks are those of ``WallClock`` and ``UnfitLeaderMonitor``."""
+        """The callbacks are those of ``Timekeeper`` and ``UnfitLeaderMonitor``."""
         self._node = node
         self._intake = intake
-        self._known_time = known_time
+        self._time = time
         self._may_find_successor = may_find_successor
         self._limit = HistoryLimit(node.volume.thresholds)
         self._reported_limit: int | None = None
@@ -161,16 +161,8 @@ class HistoryTrimmer:
         ):
             self._checked = self._state()
             return None
+        time, keep = self._time(), settings.history_keep_s * SECOND
         plan = yield from self._policy.plan(
-            store.engine, state, oldest, share, self._age_test(), excess
+            store.engine, state, oldest, share, lambda *change: time.age(*change) >= keep, excess
         )
         return TrimHistory(trim_bound(oldest), recording, settings.history_bytes_max, plan)
-
-    def _age_test(self) -> Callable[[int], bool]:
-        """Return a test for whether a stamp is old, even if any one clock is or was wrong (RC-83).
-
-        A change with an unconfirmed stamp stays until a later change is old, or its share is needed.
-        """
-        known = self._known_time()
-        old_until_us = known.before(self._node.settings.history_keep_s) * 1e6
-        return lambda time_us: time_us <= old_until_us and known.can_read(time_us)

@@ -1,64 +1,70 @@
 """The leader erases the values that were replaced or deleted more than ``history_keep_s`` ago."""
 
 from collections.abc import Callable
+from typing import Final
 
 from kvnode.errors import KvnodeError
-from kvnode.server.core.raft.types import Index
+from kvnode.server.core.features import Feature
+from kvnode.server.core.store.cluster_time import SECOND, ClusterTime
+from kvnode.server.core.store.commands.purge import ExpireValues, SweepFiles
+from kvnode.server.core.store.encoding.retention import read_expiry, read_sweep
 from kvnode.server.core.store.results import Result
 from kvnode.server.core.store.retention.expiry import ExpiryPolicy
 from kvnode.server.replication.replica.node import NodeContext
 from kvnode.server.replication.replica.requests.intake import Intake
-from kvnode.server.replication.replica.wall_clock import WallClock
+
+SWEEP_S: Final = 8 * 3600
+"""The time between sweeps. A replaced row may need three: to leave the write buffer, to age, and to go."""
+_SWEPT_BYTES_PER_S: Final = 10_000
+"""A small store with a short ``history_keep_s`` is swept sooner, as long as that stays this cheap."""
 
 
 class HistoryExpirer:
-    """Proposes ``ExpireValues``, and only if there is a value to erase."""
+    """Proposes ``ExpireValues`` if there is a value to erase, and then ``SweepFiles``."""
 
-    def __init__(
-        self,
-        node: NodeContext,
-        intake: Intake,
-        wall_clock: WallClock,
-        has_caught_up: Callable[[], bool],
-    ) -> None:
-        """``has_caught_up`` returns whether this node has ever held the cluster's data."""
+    def __init__(self, node: NodeContext, intake: Intake, time: Callable[[], ClusterTime]) -> None:
         self._node = node
         self._intake = intake
-        self._wall_clock = wall_clock
-        self._has_caught_up = has_caught_up
-        self._policy: ExpiryPolicy | None = None
+        self._time = time
+        self._policy = ExpiryPolicy(0)
         self._is_busy = False
         """Whether a pass is scheduled, or its entry is in flight."""
 
-    def run(self, now: float) -> None:
-        """Note the current index, and on the leader start a pass. Called about once a second."""
-        node = self._node
-        keep_s = node.settings.history_keep_s
-        if not keep_s or not self._is_current():
-            return
-        if self._policy is None or self._policy.keep_s != keep_s:
-            self._policy = ExpiryPolicy(keep_s, self._wall_clock)
-        self._policy.sightings.note(now, node.store.data_index)
-        # Older values count from the entry that raises the level, so a pass before it would erase them early.
-        if not self._is_busy and not node.is_below_floor:
+    def run(self) -> None:
+        """On the leader, start a pass. Called about once a second."""
+        if not self._is_busy:
             self._pass()
 
-    def _is_current(self) -> bool:
-        """Whether the store has an entry of the current term, so that it is not replaying old ones."""
-        raft, applied = self._node.raft, Index(self._node.store.applied_index)
-        is_in_log = raft.log.base.index <= applied <= raft.log.last_index
-        return is_in_log and raft.log.term_at(applied) == raft.term and self._has_caught_up()
-
     def _pass(self) -> None:
-        node, policy = self._node, self._policy
+        node, keep_s = self._node, self._node.settings.history_keep_s
         self._is_busy = False
-        if policy is None or node.stopped or node.is_volume_full or not node.is_leader:
+        if not keep_s or node.stopped or node.is_volume_full or not node.is_leader:
             return
-        command, self._is_busy = policy.next_pass(node.store.past())
+        if self._policy.keep_s != keep_s:
+            self._policy = ExpiryPolicy(keep_s)
+        time = self._time()
+        command: ExpireValues | SweepFiles | None
+        command, self._is_busy = self._policy.next_pass(node.store.past(), time)
+        if not self._is_busy and (command := self._sweep(time, keep_s)):
+            self._is_busy = True
         if command is not None:
             self._intake.write(command, self._done, local_only=True)
         elif self._is_busy:
             node.scheduler.call_soon(self._pass)
+
+    def _sweep(self, time: ClusterTime, keep_s: float) -> SweepFiles | None:
+        """Sweep while the last change may be in the files. That covers the values that a trim has dropped."""
+        store = self._node.store
+        swept_at, swept_upto = read_sweep(store.engine.get)
+        swept_s, age_s = time.age(swept_at) / SECOND, int(max(keep_s, SWEEP_S))
+        if swept_s < min(keep_s, SWEEP_S) or store.level() < Feature.CLUSTER_TIME.level:
+            return None
+        if read_expiry(store.engine.get).next_change > swept_upto:
+            is_due = swept_s >= min(store.engine.size_bytes() / _SWEPT_BYTES_PER_S, SWEEP_S)
+        else:
+            changed_s = time.age(store.meta.kv_index) / SECOND
+            is_due = not store.is_new and SWEEP_S <= swept_s > changed_s - age_s - SWEEP_S
+        return SweepFiles(age_s) if is_due else None
 
     def _done(self, result: Result | None, _error: KvnodeError | None) -> None:
         self._is_busy = False

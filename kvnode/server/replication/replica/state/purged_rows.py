@@ -33,7 +33,9 @@ class RowEraser:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._waiting: bytes | None = None
+        self._sweep_age_s = 0
         self._active: bytes | None = None
+        self._is_active = False
         self._not_before = float("-inf")
         self.obstacle: Obstacle | None = None
         self.is_running = False
@@ -41,21 +43,26 @@ class RowEraser:
     @property
     def is_done(self) -> bool:
         """Whether the files hold no value that was purged before the latest ``add``."""
-        return self._waiting is None and self._active is None
+        return self._waiting is None and not (self._sweep_age_s or self._is_active)
 
     def add(self, prefix: bytes) -> None:
         """Schedule the keys under a prefix, whose purge has been applied."""
         self._waiting = covering(self._waiting, prefix)
 
+    def sweep(self, age_s: int) -> None:
+        """Schedule the history's tables, and the rows of any key that were replaced ``age_s`` ago."""
+        self._sweep_age_s = age_s
+
     def advance(self, now: float) -> None:
         """Start a round if one is due."""
-        if self._waiting is None or self._active is not None or now < self._not_before:
+        if self.is_done or self._is_active or now < self._not_before:
             return
-        self._active = self._waiting
-        self._waiting = None
-        ranges = [key_range(CHANGES, b""), key_range(KV, self._active), key_range(REVISIONS, b"")]
+        self._active, age_s, self._is_active = self._waiting, self._sweep_age_s, True
+        self._waiting, self._sweep_age_s = None, 0
+        keys = [] if self._active is None else [key_range(KV, self._active)]
+        ranges = [key_range(CHANGES, b""), *keys, key_range(REVISIONS, b"")]
         engine = self._node.store.engine
-        self._step(engine, engine.erasing(ranges, self._usable_bytes))
+        self._step(engine, engine.erasing(ranges, self._usable_bytes, age_s))
 
     def _usable_bytes(self) -> int:
         """Return the space that a step may use without causing writes or entries to be rejected."""
@@ -81,8 +88,9 @@ class RowEraser:
         self.obstacle = None
         if engine is not node.store.engine:
             # The new state may come from a snapshot, so nothing is assumed about its files.
-            self.add(self._active or b"")
-            self._active = None
+            if self._active is not None:
+                self.add(self._active)
+            self._is_active = False
         elif error is not None:
             node.fail_job(error, "purged values could not be erased")
         elif outcome is None:
@@ -91,5 +99,5 @@ class RowEraser:
             self.obstacle = outcome
             node.scheduler.call_later(_RETRY_S, self._step, engine, erasure)
         else:
-            self._active = None
+            self._is_active = False
             self._not_before = node.scheduler.time() + PAUSE_S

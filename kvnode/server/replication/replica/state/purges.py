@@ -5,7 +5,8 @@ the log (``purged_entries``). The two are cleaned independently, because the eng
 or for a backup, while the log is sent to nodes that join.
 
 A purge stays in the log only until ``disk.purge_record`` covers it. A restarted node finds one or the
-other, and starts over.
+other, and starts over. ``SweepFiles`` does the same for expired values, without a record or a warning: its
+entry leaves the log only after the engine is clean, or on a busy node that will soon have another.
 """
 
 from functools import reduce
@@ -14,6 +15,7 @@ from typing import Final
 from kvnode.common.conditions import Severity, declare
 from kvnode.errors import DiskFull, KvnodeError, MustStop
 from kvnode.server.core.raft.types import EntryKind, Index
+from kvnode.server.core.store.commands.purge import SweepFiles
 from kvnode.server.core.store.engine import Obstacle
 from kvnode.server.replication.disk.purge_record import (
     RECORD_NAME,
@@ -60,7 +62,7 @@ class PurgeCleaner:
         """The common prefix of the pending purges, or None if there are none."""
         self.retained_from: int | None = None
         self._is_recording = False
-        self._has_warned = False
+        self._has_warned = self._is_sweeping = False
         self.file = SmallFile(node.volume.path, RECORD_NAME, node.volume.files)
         if (recorded := self.file.read()) is not None:
             self._add(decode_purge_record(recorded))
@@ -82,18 +84,23 @@ class PurgeCleaner:
     def advance(self, now: float) -> int:
         """Take the next steps, and return the index up to which the log must now be compacted, or 0."""
         self._scan()
-        if self._prefix is None:
-            return 0
+        if self._is_sweeping and self.rows.is_done:
+            self._is_sweeping = False
+            self._entries.add()
+        if self._prefix is not None:
+            self._advance_purge(self._prefix)
+        self.rows.advance(now)
+        return self._entries.advance(now)
+
+    def _advance_purge(self, prefix: bytes) -> None:
         if self.rows.is_done and self._entries.is_done and not self._is_recording:
             self._finish()
-            return 0
+            return
         if self.retained_from is not None and not self._is_recording:
-            self._record(self._prefix)
+            self._record(prefix)
         if self._lacks_space() and not self._has_warned:
             self._has_warned = True
             self._node.trace("purge_incomplete", {"reason": _NO_SPACE})
-        self.rows.advance(now)
-        return self._entries.advance(now)
 
     def _lacks_space(self) -> bool:
         return self._node.is_volume_full or self.rows.obstacle is Obstacle.SPACE
@@ -106,7 +113,11 @@ class PurgeCleaner:
             self._scanned = entries[-1].index
             command = EntryKind.COMMAND
             for index, _, kind, data in entries:
-                if kind == command and (purge := decode_purge(data)) is not None:
+                purge = decode_purge(data) if kind == command else None
+                if isinstance(purge, SweepFiles):
+                    self._is_sweeping = True
+                    self.rows.sweep(purge.age_s)
+                elif purge is not None:
                     self.retained_from = self.retained_from or index
                     self._newest = index
                     self._add(reduce(covering, purge.moved_keys(), purge.key))

@@ -1,8 +1,11 @@
 """Applies entries and snapshots to the store, and keeps the store and the log intact and small."""
 
+from collections.abc import Callable
+
 from kvnode.server.core.raft.types import (
     SnapshotMeta,
 )
+from kvnode.server.core.store.cluster_time import ClusterTime
 from kvnode.server.core.store.engine import EngineFactory
 from kvnode.server.replication.ports import (
     SnapshotStore,
@@ -39,9 +42,9 @@ class Storage:
         snapshots: SnapshotStore,
         flusher: Worker,
         awaited: SnapshotMeta | None,
+        time: Callable[[], ClusterTime],
     ) -> None:
         self._node = node
-        wall_clock = foundation.wall_clock
         restorer = self.restorer = foundation.restorer
         applier = self.applier = foundation.applier
         self.digest_checker = DigestChecker(node)
@@ -56,11 +59,9 @@ class Storage:
             node, applier, restorer, space, engines, snapshots, loaded=watchers.wake
         )
         self.history = HistoryTrimmer(
-            node, requests.intake, wall_clock.known, members.unfit_leader.may_find_successor
+            node, requests.intake, time, members.unfit_leader.may_find_successor
         )
-        self.history_expirer = HistoryExpirer(
-            node, requests.intake, wall_clock, lambda: not requests.first_catch_up.is_pending
-        )
+        self.history_expirer = HistoryExpirer(node, requests.intake, time)
         self.housekeeper = Housekeeper(node, requests.intake, applier, self.sender, flusher)
         self.restore_readiness = RestoreReadiness(node, requests.intake, restorer, self.housekeeper)
         self.disk_space = DiskSpace(
@@ -72,7 +73,7 @@ class Storage:
             self.history,
             on_measured=members.unfit_leader.note_space,
             is_borrowing=self._is_borrowing_space,
-            wall_clock=wall_clock,
+            time=time,
         )
         # Measure before ``start``, because peers may send entries as soon as the transport listens.
         self.disk_space.monitor.start()
@@ -114,6 +115,6 @@ class Storage:
     def maintain(self, now: float) -> None:
         """Compact the log, expire old values, request a missing snapshot, and compare digests."""
         self.housekeeper.run(now)
-        self.history_expirer.run(now)
+        self.history_expirer.run()
         self.snapshot_space.request_snapshot()
         self.digest_checker.run(now)

@@ -16,13 +16,13 @@ from kvnode.server.replication.replica.clocks.probers import ProberMonitor
 from kvnode.server.replication.replica.clocks.registrar import Registrar
 from kvnode.server.replication.replica.clocks.renewals import Renewals
 from kvnode.server.replication.replica.clocks.sessions import SessionManager
+from kvnode.server.replication.replica.clocks.timekeeper import Timekeeper
 from kvnode.server.replication.replica.clocks.unapplied_checks import UnappliedChecks
 from kvnode.server.replication.replica.node import NodeContext
 from kvnode.server.replication.replica.probing import Probing
 from kvnode.server.replication.replica.subsystems.membership import Members
 from kvnode.server.replication.replica.subsystems.requests import Requests
 from kvnode.server.replication.replica.subsystems.watchers import Watchers
-from kvnode.server.replication.replica.wall_clock import WallClock
 
 
 class Timers:
@@ -35,7 +35,7 @@ class Timers:
         requests: Requests,
         members: Members,
         clock: LeaderClock,
-        wall_clock: WallClock,
+        timekeeper: Timekeeper,
         sessions: SessionManager,
         propose_now: Callable[[Command, Done[Result]], None],
     ) -> None:
@@ -43,7 +43,7 @@ class Timers:
         self.leader_clock = clock
         propose_here = partial(requests.intake.write, local_only=True)
         self.sessions = sessions
-        self.key_timers = KeyTimers(node.store, clock, wall_clock, propose_here)
+        self.key_timers = KeyTimers(node.store, clock, timekeeper, propose_here)
         self.renewals = Renewals(
             node,
             clock,
@@ -73,6 +73,7 @@ class Timers:
             self.check_timers,
             self.registrar,
             self.sessions,
+            timekeeper,
             self.key_timers,
         )
 

@@ -127,7 +127,9 @@ def test_saved_records_match_consuls_format() -> None:
         b"sessions": store.session_index(),
         b"tombstones": store.meta.tombstones_index,
     }
-    assert [f[b"Kvnode"] for f in by_kind[2] if f[b"Key"] == b"timed"] == [{b"TTL": 30 * 10**9}]
+    assert [f[b"Kvnode"] for f in by_kind[2] if f[b"Key"] == b"timed"] == [
+        {b"TTL": 30 * 10**9, b"TTLLeft": 30 * 10**9}
+    ]
     assert {f[b"Key"]: f[b"Value"] for f in by_kind[2]}[b"empty"] is None
 
 

@@ -5,13 +5,13 @@ from types import SimpleNamespace
 
 from kvnode.server.config import Config
 from kvnode.server.core.raft.types import Role
+from kvnode.server.core.store.cluster_time import SECOND, ClusterTime
 from kvnode.server.core.store.commands.cluster import RaiseLevel
 from kvnode.server.core.store.commands.kv import KvSet
 from kvnode.server.core.store.encoding.history import STAMP_TIME
 from kvnode.server.core.store.encoding.ttls import stamp_time
 from kvnode.server.core.store.store import Store
 from kvnode.server.core.store.write_log import WriteLog
-from kvnode.server.replication.replica.known_time import KnownTime, Span
 from kvnode.server.replication.replica.state.history import HistoryTrimmer
 from kvnode.server.replication.space.thresholds import Thresholds
 from tests.support.store.checks import check
@@ -47,13 +47,15 @@ class Leader:
         intake = SimpleNamespace(
             write=lambda command, done, **_: self.soon.append((done, self.apply(command), None))
         )
-        self.trimmer = HistoryTrimmer(
-            self.node, intake, lambda: KnownTime((Span(0.0, self.now),), True), lambda: False
-        )
+        self.trimmer = HistoryTrimmer(self.node, intake, self.time, lambda: False)
         self.apply(RaiseLevel(level))
 
+    def time(self):
+        """Return a time without marks, so that the stamps date the changes, as after an upgrade."""
+        return ClusterTime(earliest=int((self.now + 2) * SECOND))
+
     def stamp(self):
-        time_us = stamp_time(self.now - self.behind_s, is_confirmed=not self.behind_s)
+        time_us = stamp_time(self.now - self.behind_s) | (not self.behind_s)
         return STAMP_TIME.pack(time_us)
 
     def apply(self, command):

@@ -7,10 +7,10 @@ import pytest
 from kvnode.errors import ValuePurged
 from kvnode.server.core.feature_levels import LEVEL
 from kvnode.server.core.features import Feature
+from kvnode.server.core.store.cluster_time import SECOND
 from kvnode.server.core.store.commands.cluster import RaiseLevel
 from kvnode.server.core.store.commands.history import Position
 from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.server.core.store.encoding.ttls import stamp_time
 from kvnode.server.core.store.past import Past
 from kvnode.server.core.store.retention.expiry import ExpiryPolicy
 from kvnode.server.core.store.snapshot import load
@@ -24,36 +24,31 @@ KEEP = 7 * DAY
 
 
 class ExpiringLeader(Leader):
-    """``now`` is the time of day, which a test may set wrongly, and ``running_s`` is the monotonic clock."""
+    """``now`` is the time of day, which a test may set wrongly, and ``running_s`` is the cluster's count."""
 
     def __init__(self, engine, level=LEVEL, **settings):
+        self.running_s, self.marks = 0, {}
         super().__init__(engine, level, **settings)
-        self.running_s = 0.0
-        self.extrapolation_error_s = 0
-        self.unconfirmed = set()
         self.restart()
 
     def restart(self):
-        self.policy = ExpiryPolicy(KEEP, self)
+        self.policy = ExpiryPolicy(KEEP)
 
-    def has_passed(self, deadline, _lifetime_s):
-        return self.now >= deadline
+    def time(self):
+        now = self.running_s * SECOND
+        self.marks.setdefault(self.store.data_index, now)
+        return super().time()._replace(now=now, marks=tuple(self.marks.items()))
 
-    def trusts(self, stamp_us):
-        return 0 < stamp_us <= self.countdown_start_us() and stamp_us not in self.unconfirmed
-
-    def countdown_start_us(self):
-        return stamp_time(self.now + self.extrapolation_error_s, is_confirmed=True)
-
-    def local(self):
-        return self.now
+    def upgrade(self):
+        """Forget the marks, which the previous release has not written."""
+        self.marks.clear()
+        self.restart()
 
     def expire(self):
         """Run passes until there is nothing to do, and return the number of entries that they wrote."""
-        self.policy.sightings.note(self.running_s, self.store.data_index)
-        entries, has_progressed = 0, self.store.level() == LEVEL
+        entries, has_progressed = 0, self.store.level() >= Feature.VALUE_EXPIRY.level
         while has_progressed:
-            command, has_progressed = self.policy.next_pass(self.store.past())
+            command, has_progressed = self.policy.next_pass(self.store.past(), self.time())
             if command:
                 assert self.apply(command).value == len(command.changes)
                 entries += 1
@@ -129,78 +124,49 @@ def test_older_values_count_from_finalization(restarts):
     leader.write(KvDelete(b"a"))
     leader.wait(30 * DAY)
     leader.apply(RaiseLevel(LEVEL))
+    leader.upgrade()
     assert leader.wait(KEEP - HOUR, restarts=restarts) == 0
     assert leader.wait(2 * HOUR, restarts=restarts) == 1
     assert not leader.holds(b"secret")
 
 
-@pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("error_s", [-30 * DAY, 3000 * DAY])
-@pytest.mark.parametrize("is_upgrade", [False, True])
-def test_stamp_of_a_wrong_clock_does_not_change_the_deadline(error_s, is_upgrade, restarts):
-    leader = ExpiringLeader(MemoryEngine(), BEFORE_EXPIRY if is_upgrade else LEVEL)
+def test_stamp_of_a_wrong_clock_does_not_change_the_deadline(leader, error_s):
     leader.write(KvSet(b"a", b"secret"))
     leader.wait(2 * KEEP)
-    leader.now += error_s
+    leader.behind_s = -error_s
     leader.write(KvDelete(b"a"))
-    leader.apply(RaiseLevel(LEVEL))
-    if error_s < 0:
-        leader.unconfirmed.add(leader.countdown_start_us())
-    leader.now -= error_s
-    assert leader.wait(KEEP - HOUR, restarts=restarts) == 1, "a single mark"
-    assert leader.holds(b"secret")
-    leader.wait(2 * HOUR, restarts=restarts)
+    assert leader.wait(KEEP - HOUR, restarts=True) == 0
+    assert leader.wait(2 * HOUR, restarts=True) == 1
     assert not leader.holds(b"secret")
 
 
-def test_running_node_does_not_believe_a_stamp_that_is_too_early(leader):
-    leader.write(KvSet(b"a", b"secret"))
-    leader.wait(2 * KEEP)
-    leader.now -= 30 * DAY
-    leader.write(KvDelete(b"a"))
-    leader.now += 30 * DAY
-    assert leader.wait(KEEP - HOUR) == 0
-    assert leader.wait(2 * HOUR) == 1
-
-
-def test_further_unusable_stamps_do_not_postpone_a_mark(leader):
-    leader.write(KvSet(b"a", b"secret"), 0)
-    for day in range(8):
-        leader.write(KvSet(b"a", b"%d" % day))
-        leader.unconfirmed.add(leader.countdown_start_us())
-        leader.wait(DAY, restarts=True)
-    assert not leader.holds(b"secret")
-
-
-def test_stamp_in_the_future_does_not_hold_back_later_changes(leader):
-    leader.now += 3000 * DAY
+@pytest.mark.parametrize("behind_s", [0, 30 * DAY])
+def test_values_of_level_8_keep_their_deadlines(behind_s):
+    """A change whose stamp was not confirmed goes with the next one that is old."""
+    leader = ExpiringLeader(MemoryEngine(), Feature.VALUE_EXPIRY.level)
     leader.fill(b"a/", 150, b"secret")
+    leader.write(KvSet(b"b", b"later"))
+    leader.behind_s = behind_s
     leader.write(KvDeleteTree(b"a/"))
-    leader.now -= 3000 * DAY
-    leader.write(KvSet(b"b", b"1"))
-    leader.wait(KEEP - HOUR, restarts=True)
-    assert leader.holds(b"secret")
+    leader.behind_s = 0
+    leader.write(KvDelete(b"b"))
+    leader.now += 5 * DAY
+    leader.upgrade()
+    assert leader.wait(2 * DAY - HOUR, restarts=True) == 0
     leader.wait(2 * HOUR, restarts=True)
     assert not leader.holds(b"secret")
 
 
-def test_jump_of_the_monotonic_clock_erases_nothing(leader):
+def test_values_before_level_8_keep_the_deadline_of_its_finalization():
+    leader = ExpiringLeader(MemoryEngine(), BEFORE_EXPIRY)
     leader.write(KvSet(b"a", b"secret"))
     leader.write(KvDelete(b"a"))
-    leader.expire()
-    leader.running_s += 2 * KEEP
-    assert leader.wait(DAY) == 0
-
-
-def test_monotonic_clock_does_not_confirm_itself_through_the_other_members_clocks(leader):
-    """It lags while their readings are extrapolated, and then jumps."""
-    leader.write(KvSet(b"a", b"secret"))
-    leader.write(KvDelete(b"a"))
-    leader.extrapolation_error_s = -KEEP
-    leader.policy.sightings.note(leader.running_s, leader.store.data_index)
-    leader.extrapolation_error_s = 0
-    leader.running_s += KEEP
-    assert leader.wait(KEEP - HOUR) == 0
+    leader.now += 30 * DAY
+    leader.apply(RaiseLevel(Feature.VALUE_EXPIRY.level))
+    leader.now += 5 * DAY
+    leader.upgrade()
+    assert leader.wait(2 * DAY - HOUR) == 0
     assert leader.wait(2 * HOUR) == 1
 
 
@@ -219,5 +185,5 @@ def test_idle_pass_reads_no_old_changes(leader):
             yield row
 
     engine = SimpleNamespace(get=leader.store.engine.get, scan=counting)
-    assert leader.policy.next_pass(Past(engine, leader.store.meta)) == (None, False)
-    assert 0 < len(rows) < 10
+    assert leader.policy.next_pass(Past(engine, leader.store.meta), leader.time()) == (None, False)
+    assert len(rows) < 10

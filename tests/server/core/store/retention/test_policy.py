@@ -8,6 +8,7 @@ import pytest
 from kvnode.errors import Compacted
 from kvnode.server.config import Config
 from kvnode.server.core.feature_levels import LEVEL_FLOOR
+from kvnode.server.core.store.cluster_time import ClusterTime
 from kvnode.server.core.store.commands import history
 from kvnode.server.core.store.commands.cluster import RaiseLevel
 from kvnode.server.core.store.commands.history import Position, TrimHistory
@@ -17,7 +18,6 @@ from kvnode.server.core.store.encoding.records import REVISIONS
 from kvnode.server.core.store.encoding.retention import read_samples
 from kvnode.server.core.store.retention import admission, samples
 from kvnode.server.core.store.write_log import WriteLog
-from kvnode.server.replication.replica.state.history import HistoryTrimmer
 from tests.server.core.store.retention.leader import DAY, HOUR, LIMIT, RESERVE, Leader
 from tests.support.planted import fails_with
 from tests.support.store.checks import check
@@ -128,7 +128,7 @@ def test_retained_changes_are_dropped_after_a_week(leader):
 
 
 @pytest.mark.gate
-@fails_with(HistoryTrimmer._age_test, " and known.can_read(time_us)", "")
+@fails_with(ClusterTime.age, "is_confirmed_stamp(stamp)", "stamp")
 def test_stamps_of_a_clock_that_was_behind_evict_nothing(leader):
     leader.fill(b"shop/", 3)
     deleted = leader.write(KvDeleteTree(b"shop/"))

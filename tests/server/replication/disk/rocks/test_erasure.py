@@ -1,5 +1,6 @@
 """When an erasure ends, no file of the engine has a replaced value (RC-84)."""
 
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from itertools import islice
@@ -112,3 +113,25 @@ def test_erasure_waits_for_a_scan_that_retains_a_replaced_file(engine: RocksEngi
         assert has_secret(engine)
     list(steps)
     assert not has_secret(engine)
+
+
+@pytest.mark.gate
+def test_sweep_merges_only_the_files_that_an_old_change_has_not_reached(
+    engine: RocksEngine,
+) -> None:
+    def sweep(age_s: int) -> None:
+        engine.write([(b"c", b"the history has changed")])
+        for _ in engine.erasing([(b"c", b"d")], lambda: 1 << 30, age_s):
+            time.sleep(0.001)
+
+    for _ in erasing(engine):
+        time.sleep(0.001)
+    engine.write([(b"k300", b"new")])
+    sweep(3600)
+    assert has_secret(engine), "otherwise the engine is too small for this test"
+    before, deadline = set(engine.path.glob("*.sst")), time.monotonic() + 60
+    while has_secret(engine):
+        assert time.monotonic() < deadline
+        sweep(1)
+        time.sleep(0.5)
+    assert len(before & set(engine.path.glob("*.sst"))) > len(before) * 0.7

@@ -101,9 +101,10 @@ def test_new_leader_scans_one_page_of_checks_per_tick() -> None:
     now = 100.0
     expired: list[str] = []
 
-    def propose(command: Command, _done: Done[Result]) -> None:
+    def propose(command: Command, done: Done[Result]) -> None:
         assert isinstance(command, UpdateCheck)
         expired.append(command.check_id)
+        done(Result(True, 0), None)
 
     names = [f"c{number:04d}" for number in range(2 * SCAN_BATCH_MAX + 2)]
     checks = tuple([CHECK._replace(check_id=name) for name in names])

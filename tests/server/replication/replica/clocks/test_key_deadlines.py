@@ -3,19 +3,20 @@
 import pytest
 
 from kvnode.server.core.features import Feature
+from kvnode.server.core.store.commands.kv import KvSet
 from kvnode.server.core.store.commands.kv_copy import KvCopy
 from kvnode.server.core.store.commands.sessions import KvPut
 from kvnode.server.replication.replica.clocks import key_timers
 from kvnode.server.replication.replica.clocks.key_timers import GRACE_S, KeyTimers
-from kvnode.server.replication.replica.clocks.leader_clock import LeaderClock
-from kvnode.server.replication.replica.known_time import KnownTime
-from kvnode.server.replication.replica.wall_clock import WallClock
+from kvnode.server.replication.replica.clocks.timekeeper import IDLE_S, Timekeeper
 from tests.support.builds import CURRENT, PREVIOUS_BUILD
 from tests.support.cluster import SimulatedCluster
 from tests.support.planted import fails_with
 
 LATE_S = 3.0
-"""The margin for the error of a stamp, and the time for reading the other clocks."""
+"""The time between two marks, and that of an election which the wall clocks cannot prove."""
+MARKED_S = 0.3
+"""A long TTL has its mark after this long."""
 
 
 def started(count=3, errors=()):
@@ -68,7 +69,7 @@ def test_elections_do_not_move_the_deadline(wrong, error_s, age_s):
     assert deadline <= expiry(cluster) <= deadline + LATE_S + max(0, error_s) * (error_s < 5)
 
 
-@fails_with(KeyTimers.run, "basis.grace_until - self._clock.now", "GRACE_S")
+@fails_with(Timekeeper._end_round, "proven - count > OUTAGE_MIN_S * SECOND", "proven > count")
 def test_crash_of_the_leader_gives_no_grace():
     cluster = started()
     cluster.run(2)
@@ -79,7 +80,6 @@ def test_crash_of_the_leader_gives_no_grace():
 
 
 @pytest.mark.gate
-@fails_with(WallClock.confirms, " and time >= self._latest() - ERROR_MAX_S", "")
 def test_slow_clock_of_two_does_not_shorten_the_ttl_when_the_third_returns():
     cluster = started(errors=[-7200])
     cluster.machines[2].kill()
@@ -92,16 +92,6 @@ def test_slow_clock_of_two_does_not_shorten_the_ttl_when_the_third_returns():
     assert deadline <= expiry(cluster) <= deadline + LATE_S
 
 
-@fails_with(KnownTime.can_read, "is_confirmed_stamp(stamp_us) or not self.is_confirmed", "True")
-def test_unconfirmed_time_of_a_crashed_leader_is_not_believed():
-    cluster = started(errors=[-7200])
-    cluster.machines[0].replica.wall_clock._readings = []
-    deadline = put(cluster, 20)
-    cluster.machines[0].kill()
-    assert deadline <= expiry(cluster) <= deadline + 2 * LATE_S
-
-
-@fails_with(WallClock._drift_s, "self.local() - self._node.scheduler.time() - self._offset", "0.0")
 @pytest.mark.parametrize("lag_s", [8, 7200])
 def test_key_written_after_the_monotonic_clocks_lagged_gets_its_whole_ttl(lag_s):
     """The last readings look recent."""
@@ -116,63 +106,13 @@ def test_key_written_after_the_monotonic_clocks_lagged_gets_its_whole_ttl(lag_s)
 
 
 def freeze(cluster, machine, seconds):
-    """Pause a machine together with both of its clocks."""
-    machine.clock.pause()
-    machine.clock.run_at(0.0)
-    cluster.run(seconds)
-    machine.clock.run_at(1.0)
-    machine.clock_error_s -= seconds
-    machine.clock.resume()
-
-
-@fails_with(WallClock._can_confirm, "self.has_new_readings and ", "")
-def test_new_leader_does_not_confirm_by_readings_from_before_it_was_frozen():
-    cluster = started()
-    cluster.run(2)
-    frozen = cluster.machines[1]
-    freeze(cluster, frozen, 12)
-    cluster.run(1)
-    frozen.replica.wall_clock._peers = list  # the new readings take a while
-    cluster.transfer_leadership_to(1)
-    deadline = put(cluster, 20)
-    frozen.kill()
-    assert deadline <= expiry(cluster) <= deadline + 2 * LATE_S
-
-
-@pytest.mark.ci_cases(1)
-@fails_with(WallClock._check_stamps, "> age_s + ERROR_MAX_S", "> math.inf")
-@pytest.mark.parametrize("is_corrected", [False, True])
-def test_frozen_leader_that_nobody_could_replace_corrects_its_countdowns(is_corrected):
-    cluster = started(2)
-    cluster.run(2)
-    freeze(cluster, cluster.machines[0], 40)
-    deadline = put(cluster, 100)
-    if is_corrected:
-        cluster.machines[0].clock_error_s = 0
-    cluster.run(12)
-    cluster.machines[0].clock_error_s = 0
-    cluster.transfer_leadership_to(1)
-    assert deadline <= expiry(cluster) <= deadline + LATE_S
-
-
-@pytest.mark.parametrize("frozen_s", [2, 40])
-def test_only_the_stamps_between_two_readings_are_doubted(frozen_s):
-    cluster = started(2)
-    cluster.run(2)
-    clock = cluster.machines[0].replica.wall_clock
-    read_at, stamps = clock.read_at, []
-    freeze(cluster, cluster.machines[0], frozen_s)
-    while clock.read_at == read_at:
-        stamps.append(clock.countdown_start_us())
-        cluster.run(0.25)
-    assert stamps
-    assert not any(map(clock.known().can_read, stamps))
-    assert clock.known().can_read(clock.countdown_start_us())
+    machine.suspend(seconds)
+    cluster.run(seconds + 1e-6)
 
 
 @pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("followed_s", [1, 12])
-def test_frozen_follower_does_not_doubt_the_stamps_of_its_leader(followed_s):
+def test_frozen_follower_keeps_the_deadline_as_the_next_leader(followed_s):
     cluster = started()
     cluster.run(2)
     deadline = put(cluster, 100)
@@ -182,7 +122,6 @@ def test_frozen_follower_does_not_doubt_the_stamps_of_its_leader(followed_s):
     assert deadline <= expiry(cluster) <= deadline + LATE_S
 
 
-@fails_with(WallClock.run, "self._read_in_term == node.raft.term", "self._readings")
 def test_loss_of_the_leaders_reading_does_not_look_like_lost_time():
     cluster = started(errors=[0, 0, 2])
     cluster.run(2)
@@ -205,7 +144,6 @@ def test_jump_of_the_leaders_clock_does_not_move_the_deadline(jump_s):
 
 
 @pytest.mark.gate
-@fails_with(KeyTimers.run, "self._scan_position is None and self._is_scan_due", "self._is_scan_due")
 def test_repeated_steps_of_the_clock_do_not_starve_the_scan(monkeypatch):
     monkeypatch.setattr(key_timers, "SCAN_BATCH_MAX", 1)
     cluster = started()
@@ -222,7 +160,6 @@ def test_repeated_steps_of_the_clock_do_not_starve_the_scan(monkeypatch):
 
 
 @pytest.mark.gate
-@fails_with(KeyTimers.run, "self._wall_clock.is_agreed", "True")
 @pytest.mark.parametrize("remedy", ["the third node returns", "the clock is corrected"])
 def test_time_before_an_election_counts_as_soon_as_two_clocks_agree(remedy):
     cluster = started(errors=[0, 0, -7200])
@@ -240,7 +177,7 @@ def test_time_before_an_election_counts_as_soon_as_two_clocks_agree(remedy):
     assert deadline <= expiry(cluster) <= deadline + LATE_S
 
 
-def test_countdown_from_the_future_is_replaced():
+def test_fast_clock_of_two_does_not_prolong_the_ttl():
     cluster = started(errors=[7200])
     cluster.machines[2].kill()
     cluster.run(12)
@@ -261,6 +198,7 @@ def test_clients_get_a_short_time_to_renew_after_an_outage():
     deadline = put(cluster, 150, b"long")
     for key, ttl_s in ((b"short", 10), (b"overdue", 60), (b"renewed", 60)):
         put(cluster, ttl_s, key)
+    cluster.run(MARKED_S)
     returned = stop_all(cluster, 100)
     assert expiry(cluster, b"short") == pytest.approx(returned + 10, abs=0.5)
     renewed = put(cluster, 60, b"renewed")
@@ -275,6 +213,7 @@ def test_pause_of_all_nodes_is_an_outage_for_the_next_leader_too(led_s, grace_s)
     cluster = started()
     cluster.run(2)
     put(cluster, 60)
+    cluster.run(MARKED_S)
     for machine in cluster.machines:
         machine.clock.pause()
     cluster.run(100)
@@ -299,7 +238,6 @@ def test_earlier_pause_of_the_next_leader_gives_no_grace():
 
 
 @pytest.mark.gate
-@fails_with(LeaderClock.follow, "time - self._advanced_at", "0")
 def test_grace_of_an_earlier_term_does_not_continue():
     cluster = started()
     stop_all(cluster, 10)
@@ -316,6 +254,7 @@ def test_grace_continues_in_a_term_that_follows_soon():
     cluster = started()
     cluster.run(2)
     put(cluster, 40)
+    cluster.run(MARKED_S)
     for machine in cluster.machines:
         machine.clock.pause()
     cluster.run(50)
@@ -330,18 +269,18 @@ def test_grace_continues_in_a_term_that_follows_soon():
     assert returned + GRACE_S - 0.5 <= expiry(cluster) <= returned + GRACE_S + LATE_S
 
 
-@fails_with(KeyTimers._review_countdown, "or is_extended", "")
 def test_restart_of_all_nodes_is_an_outage_for_the_next_leader_too():
     cluster = started()
     cluster.run(2)
     put(cluster, 40)
+    cluster.run(MARKED_S)
     returned = stop_all(cluster, 50)
     cluster.run(3)
     cluster.leader().kill()
     assert returned + GRACE_S - 0.5 <= expiry(cluster) <= returned + GRACE_S + LATE_S
 
 
-@fails_with(KeyTimers._walk, " - max(0.0, GRACE_S - ttl_s)", "")
+@fails_with(KeyTimers._grace_s, "min(GRACE_S, ttl.ttl_ns / 1e9)", "GRACE_S")
 def test_key_that_was_written_after_an_outage_gets_no_grace():
     cluster = started()
     stop_all(cluster, 10)
@@ -355,7 +294,6 @@ def test_key_that_was_written_after_an_outage_gets_no_grace():
 
 
 @pytest.mark.gate
-@fails_with(KeyTimers.run, "[] if awaits_grace else", "")
 @pytest.mark.parametrize("count", [1, 3])
 def test_leader_that_stays_through_an_outage_extends_its_timers(count, monkeypatch):
     monkeypatch.setattr(key_timers, "SCAN_BATCH_MAX", 1)
@@ -374,6 +312,14 @@ def test_leader_that_stays_through_an_outage_extends_its_timers(count, monkeypat
     assert expiry(cluster, b"last") == pytest.approx(returned + GRACE_S, abs=LATE_S)
 
 
+def test_outage_just_after_a_write_does_not_count_for_that_key():
+    cluster = started()
+    cluster.run(2)
+    put(cluster, 40)
+    returned = stop_all(cluster, 50)
+    assert expiry(cluster) == pytest.approx(returned + 40, abs=0.5)
+
+
 def test_full_volume_is_an_outage():
     cluster = started(1)
     put(cluster, 50)
@@ -382,24 +328,6 @@ def test_full_volume_is_an_outage():
     cluster.free_space(*cluster.machines)
     freed = cluster.world.now
     assert expiry(cluster) == pytest.approx(freed + GRACE_S, abs=1)
-
-
-def test_key_of_an_older_release_gets_its_deadline_at_the_level_floor():
-    cluster = SimulatedCluster(3, finalize_after_s=0)
-    for machine in cluster.machines:
-        machine.build = PREVIOUS_BUILD
-    cluster.found(Feature.KEY_DEADLINES.level - 1).led_by(0)
-    put(cluster, 60)
-    cluster.run(10)
-    assert [ttl.countdown for _, ttl in cluster.leader().replica.store.ttls()] == [None]
-    for machine in cluster.machines:
-        machine.build = CURRENT
-    deadline = stop_all(cluster, 100) + 60
-    cluster.run(10)
-    cluster.transfer_leadership_to(1)
-    cluster.run(10)
-    cluster.transfer_leadership_to(2)
-    assert deadline - 0.2 <= expiry(cluster) <= deadline + LATE_S
 
 
 def test_copy_gets_a_deadline_of_its_own():
@@ -413,29 +341,6 @@ def test_copy_gets_a_deadline_of_its_own():
     assert deadline <= expiry(cluster, b"b") <= deadline + LATE_S
 
 
-def test_ordinary_writes_need_no_further_entry():
-    cluster = started()
-    cluster.run(2)
-    log = cluster.leader().replica.raft.log
-    put(cluster, 20, b"first")
-    cluster.run(2)
-    before = log.last_index
-    put(cluster, 20)
-    cluster.run(12)
-    assert log.last_index == before + 1
-
-
-@pytest.mark.parametrize("error_s", [0, 86_400])
-def test_lone_node_counts_its_running_time_across_restarts(error_s):
-    cluster = started(1)
-    deadline = put(cluster, 160)
-    for _ in range(2):
-        cluster.run(62)
-        cluster.machines[0].clock_error_s += error_s
-        stop_all(cluster, 1)
-    assert deadline <= expiry(cluster) <= deadline + 10
-
-
 @pytest.mark.gate
 def test_lone_node_hands_its_deadlines_to_the_members_that_join():
     cluster = started(1, errors=[-7200])
@@ -446,3 +351,175 @@ def test_lone_node_hands_its_deadlines_to_the_members_that_join():
     cluster.run(12)
     cluster.transfer_leadership_to(1)
     assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
+@pytest.mark.ci_cases(1)
+@pytest.mark.parametrize("led_s", [0.3, 12])
+@pytest.mark.parametrize("count", [2, 3])
+def test_key_written_after_its_leader_was_frozen_gets_its_whole_ttl(count, led_s):
+    cluster = started(count)
+    put(cluster, 1000, b"earlier")
+    cluster.run(2)
+    frozen = cluster.machines[0]
+    freeze(cluster, frozen, 40)
+    cluster.until(cluster.leader)
+    deadline = put(cluster, 100)
+    cluster.run(led_s)
+    frozen.clock_error_s = 0
+    cluster.transfer_leadership_to(int(cluster.leader() is frozen))
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
+def test_every_key_gets_its_grace_although_the_leader_dies_at_once():
+    cluster = started()
+    count = 3 * key_timers.SCAN_BATCH_MAX
+    for number in range(count):
+        cluster.leader().replica.write(
+            KvPut(b"%d" % number, b"", ttl_ns=40 * 10**9), lambda *_: None
+        )
+    cluster.run(2)
+    returned = stop_all(cluster, 60)
+    cluster.leader().kill()
+    cluster.run(returned + GRACE_S - 0.5 - cluster.world.now)
+    assert cluster.leader().replica.store.count() == count
+    cluster.run(LATE_S)
+    assert cluster.leader().replica.store.count() == 0
+
+
+@pytest.mark.ci_cases(1)
+@pytest.mark.parametrize("error_s", [7200, -7200])
+def test_two_clocks_that_disagree_neither_shorten_nor_repeat_the_grace(error_s):
+    cluster = started(errors=[error_s])
+    put(cluster, 40)
+    cluster.run(35)
+    for machine in cluster.machines:
+        machine.kill()
+    cluster.run(60)
+    for machine in cluster.machines[:2]:
+        machine.start()
+    cluster.until(cluster.leader)
+    returned = cluster.world.now
+    for _ in range(3):
+        cluster.run(6)
+        cluster.transfer_leadership_to(int(cluster.leader() is cluster.machines[0]))
+    cluster.machines[2].start()
+    assert returned + GRACE_S <= expiry(cluster) <= returned + GRACE_S + LATE_S
+
+
+@fails_with(Timekeeper._end_round, " and not is_refuted", "")
+def test_rolling_restart_gives_no_grace():
+    cluster = started()
+    deadline = put(cluster, 40)
+    cluster.run(30)
+    cluster.machines[1].kill()
+    cluster.machines[1].start()
+    cluster.run(2)
+    cluster.transfer_leadership_to(1)
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
+def skip(cluster, seconds):
+    """Let time pass at no cost, as if all machines had been suspended."""
+    for machine in cluster.machines:
+        machine.clock_error_s += seconds
+    cluster.run(1.1)
+
+
+@fails_with(KeyTimers._set, "ttl.ttl_ns > LONG_TTL_S * 1e9", "False")
+def test_long_ttl_stays_exact_after_the_marks_were_thinned():
+    cluster = started()
+    put(cluster, 200_000, b"earlier")
+    cluster.run(2)
+    deadline = put(cluster, 100_000) - 40 * 20 - 99_000
+    cluster.run(1.1)
+    for _ in range(40):
+        skip(cluster, 20)
+    skip(cluster, 99_000)
+    cluster.run(35)
+    cluster.transfer_leadership_to(1)
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
+@pytest.mark.ci_cases(1)
+@pytest.mark.parametrize("error_s", [86_400, 0])
+def test_lone_node_counts_only_the_time_for_which_it_ran(error_s):
+    cluster = started(1)
+    deadline = put(cluster, 80)
+    for _ in range(4):
+        cluster.run(10)
+        cluster.machines[0].clock_error_s += error_s
+        stop_all(cluster, 20)
+    assert deadline + 80 <= expiry(cluster) <= deadline + 80 + 4 * LATE_S
+
+
+def test_idle_cluster_writes_one_mark_in_ten_minutes_and_wakes_nobody():
+    cluster = started(1)
+    store = cluster.leader().replica.store
+    cluster.submit(cluster.leader(), KvSet(b"a", b"v"))
+    before, heard = store.meta, []
+    for change in store.listeners:
+        store.listeners[change] = lambda *fields: heard.append(fields)
+    cluster.run(IDLE_S)
+    assert (store.meta, heard) == (before._replace(applied_index=before.applied_index + 1), [])
+    cluster.run(IDLE_S)
+    assert store.applied_index == before.applied_index + 2
+
+
+def released(count, level=Feature.KEY_DEADLINES.level):
+    cluster = SimulatedCluster(count, finalize_after_s=0)
+    for machine in cluster.machines:
+        machine.build = PREVIOUS_BUILD
+    cluster.found(level).led_by(0)
+    cluster.run(2)
+    return cluster
+
+
+def restart_with(cluster, build):
+    for machine in cluster.machines:
+        machine.build = build
+    return stop_all(cluster, 1)
+
+
+def finalize(cluster):
+    cluster.leader().replica.finalize_upgrade(lambda *_: None)
+    cluster.until(lambda: cluster.leader().replica.store.level() >= Feature.CLUSTER_TIME.level)
+    cluster.run(2)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_deadlines_of_the_last_release_carry_over(count):
+    cluster = released(count)
+    deadline = put(cluster, 150)
+    cluster.run(65)
+    restart_with(cluster, CURRENT)
+    cluster.run(5)
+    later = put(cluster, 110, b"later")
+    cluster.run(20)
+    finalize(cluster)
+    stop_all(cluster, 1)
+    assert deadline <= expiry(cluster) <= deadline + 15
+    assert later <= expiry(cluster, b"later") <= later + 10
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_keys_expire_before_the_finalization_and_after_a_rollback(count):
+    cluster = released(count)
+    restart_with(cluster, CURRENT)
+    deadline = put(cluster, 5)
+    later = put(cluster, 50, b"later")
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+    returned = restart_with(cluster, PREVIOUS_BUILD)
+    assert later <= expiry(cluster, b"later") <= returned + 50 + LATE_S
+
+
+def test_key_of_an_older_release_gets_its_deadline_at_the_level_floor():
+    cluster = released(3, Feature.KEY_DEADLINES.level - 1)
+    put(cluster, 60)
+    cluster.run(10)
+    deadline = restart_with(cluster, CURRENT) + 60
+    cluster.run(10)
+    finalize(cluster)
+    cluster.transfer_leadership_to(1)
+    cluster.run(10)
+    cluster.transfer_leadership_to(2)
+    assert deadline - 0.2 <= expiry(cluster) <= deadline + LATE_S

@@ -7,6 +7,7 @@ import pytest
 
 from kvnode.errors import NoLeader
 from kvnode.server.core.store.changes import TtlChange
+from kvnode.server.core.store.cluster_time import ClusterTime
 from kvnode.server.core.store.commands.base import Command
 from kvnode.server.core.store.commands.kv import KvDelete, KvSet
 from kvnode.server.core.store.commands.kv_expiry import KvExpire
@@ -19,7 +20,6 @@ from kvnode.server.replication.replica.clocks.key_timers import (
     SCAN_BATCH_MAX,
     KeyTimers,
 )
-from kvnode.server.replication.replica.known_time import KnownTime
 from tests.server.replication.replica.fake_leader_clock import FakeLeaderClock
 from tests.support.cluster import SimulatedCluster
 from tests.support.store.checks import check
@@ -27,14 +27,6 @@ from tests.support.store.memory import MemoryEngine
 
 SECOND = 10**9
 TICK_S = 0.05
-NO_CLOCKS = SimpleNamespace(
-    has_new_readings=True,
-    is_agreed=True,
-    read_now=lambda: None,
-    known=KnownTime,
-    countdown_start_us=lambda: 0,
-)
-"""A wall clock that knows nothing. ``test_key_deadlines.py`` uses real ones."""
 
 
 def put(key: bytes, ttl_s: float, value: bytes = b"v") -> KvPut:
@@ -51,7 +43,10 @@ class Leader:
         self.refuse = False
         self.entries = 0
         self.clock = FakeLeaderClock(lambda: self.now)
-        self.timers = KeyTimers(self.store, self.clock, NO_CLOCKS, self.expire)
+        # It has no marks. ``test_key_deadlines.py`` uses a real one.
+        timekeeper = SimpleNamespace(is_current=True, time=lambda: ClusterTime(10**9))
+        self.timers = KeyTimers(self.store, self.clock, timekeeper, self.expire)
+        self.held: list[Done[Result]] | None = None
         self.store.listeners[TtlChange] = self.timers.changed
         self.clock.lead(self.timers)
 
@@ -65,8 +60,11 @@ class Leader:
         self.gone += [(round(self.now, 6), key) for key, _ in command.keys]
         if self.refuse:
             done(None, NoLeader(""))
+        elif self.held is not None:
+            self.held.append(done)
         else:
             self.apply(command)
+            done(Result(True, 0), None)
 
     def run(self, seconds: float, tick_s: float = TICK_S) -> None:
         for _ in range(round(seconds / tick_s)):
@@ -112,16 +110,13 @@ def test_removing_the_ttl_or_the_key_cancels_the_timer(leader: Leader, end: Comm
     assert leader.gone == []
 
 
-@pytest.mark.parametrize(("pause_s", "left_s"), [(4, 4), (3600, 10)], ids=["short", "outage"])
-def test_process_pause_does_not_count_against_the_ttl(
-    leader: Leader, pause_s: int, left_s: int
-) -> None:
+def test_process_pause_does_not_count_against_the_ttl(leader: Leader) -> None:
     """Writes that would have renewed the key could not be handled during the pause."""
     leader.apply(put(b"a", 10))
     leader.run(5)
-    leader.now += pause_s
+    leader.now += 4
     leader.clock.tick()
-    leader.run(left_s - 0.5)
+    leader.run(3.5)
     assert leader.gone == []
     leader.run(1)
     assert len(leader.gone) == 1
@@ -147,7 +142,7 @@ def test_failed_expiry_is_not_retried_for_a_rewritten_key(leader: Leader) -> Non
     assert leader.gone == []
 
 
-def test_new_leader_restarts_the_ttls_that_have_no_countdown(leader: Leader) -> None:
+def test_new_leader_restarts_the_ttls_that_have_no_mark(leader: Leader) -> None:
     leader.apply(*[put(b"%d" % number, 10) for number in range(3 * SCAN_BATCH_MAX)])
     leader.run(9)
     began = leader.now
@@ -170,6 +165,20 @@ def test_mass_expiry_uses_small_entries_and_a_limit_per_tick(leader: Leader) -> 
     assert max(gone) == EXPIRY_BATCH_MAX
     assert leader.store.count() == 0
     assert leader.entries >= count / 64
+
+
+def test_nothing_is_proposed_while_earlier_expiries_are_in_flight(leader: Leader) -> None:
+    leader.apply(*[put(b"%d" % number, 1) for number in range(3 * EXPIRY_BATCH_MAX)])
+    leader.held = []
+    leader.run(5)
+    assert len(leader.gone) == EXPIRY_BATCH_MAX
+    for done in leader.held:
+        done(Result(True, 0), None)
+    leader.run(5)
+    assert len(leader.gone) == 2 * EXPIRY_BATCH_MAX
+    leader.clock.lead()
+    leader.run(5)
+    assert len(leader.gone) == 3 * EXPIRY_BATCH_MAX, "an earlier term holds nothing back"
 
 
 @pytest.mark.gate

@@ -163,6 +163,7 @@ def test_removed_node_keeps_its_copy_until_writes_need_the_space() -> None:
 def test_copy_expires_by_the_clocks_of_a_majority(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quarantine_cleanup, "INTERVAL_S", 1.0)
     cluster, machine, copy = removed(0.01, old_data_keep_s=86_400)
+    cluster.run(2.0)
     for ahead, is_kept in (([machine], True), (cluster.machines, False)):
         for each in ahead:
             each.clock_error_s = 2 * 86_400

@@ -57,6 +57,7 @@ from kvnode.server.core.acl.models import (
     put,
 )
 from kvnode.server.core.store.acl_indexes import IndexedRows
+from kvnode.server.core.store.cluster_time import SECOND
 from kvnode.server.core.store.commands.acl import (
     ACL_INDEX,
     AclPut,
@@ -71,7 +72,7 @@ from kvnode.server.core.store.encoding.records import Meta
 from kvnode.server.core.store.readable import ReadableStore
 from kvnode.server.core.store.results import Refused, Result
 from kvnode.server.core.store.view import View
-from kvnode.server.replication.replica.facade import ReplicaFacade, TimeOfDay
+from kvnode.server.replication.replica.facade import ReplicaFacade
 from kvnode.server.replication.replica.futures import catch_up, wait_for
 
 _LOG = structlog.get_logger("kvnode.http")
@@ -354,7 +355,9 @@ def new_token(secret: str, now: datetime) -> Token:
     return Token(str(uuid.uuid4()), hashed(secret), created=stamp(now), secret_id=secret)
 
 
-def expired_token_rows(source: IndexedRows, clock: TimeOfDay, near: str) -> list[tuple[str, str]]:
+def expired_token_rows(
+    source: IndexedRows, replica: ReplicaFacade, near: str
+) -> list[tuple[str, str]]:
     """Return the rows of some expired tokens, to be removed when a new token is created.
 
     Only a few tokens are checked: those whose IDs follow ``near``, the new token's ID. IDs are random,
@@ -364,17 +367,19 @@ def expired_token_rows(source: IndexedRows, clock: TimeOfDay, near: str) -> list
     sample = islice(
         chain(read_acl_rows(source, kind, near), read_acl_rows(source, kind)), _EXPIRY_SCAN_TOKENS
     )
-    expired = [from_row(Token, row) for row in dict.fromkeys(sample) if _is_removable(row, clock)]
+    expired = [from_row(Token, row) for row in dict.fromkeys(sample) if _is_removable(row, replica)]
     return [row for token in expired for row in rows_of(token)]
 
 
-def _is_removable(token: AclRow, clock: TimeOfDay) -> bool:
+def _is_removable(token: AclRow, replica: ReplicaFacade) -> bool:
     """Whether a token has expired even if one member's clock is wrong (RC-83). It is not decoded."""
     expires = _time_after(b'"expires":"', token.document)
-    if expires is None:
+    if expires is None or expires > replica.wall_clock.time():
         return False
-    created = _time_after(b'"created":"', token.document)
-    return clock.has_passed(expires, 0 if created is None else expires - created)
+    if (time := replica.cluster_time()).earliest:
+        return time.earliest >= expires * SECOND
+    lifetime_s = expires - (_time_after(b'"created":"', token.document) or expires)
+    return time.age(max(token.create_index, replica.store.restored_index)) >= lifetime_s * SECOND
 
 
 def _time_after(field: bytes, document: bytes) -> float | None:

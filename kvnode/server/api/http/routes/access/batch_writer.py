@@ -155,7 +155,7 @@ class BatchWriter:
         expired = None
         if batch.expired is None and first.kind == KINDS[Token]:
             began = time.thread_time()
-            expired = expired_token_rows(source, self._replica.wall_clock, first.row_id)
+            expired = expired_token_rows(source, self._replica, first.row_id)
             # On a slow machine, this fixed cost could otherwise close every batch after one token.
             batch.deadline += time.thread_time() - began
         part = AclWrite(0, tuple(addition.puts), tuple(expired or ()))

@@ -211,13 +211,15 @@ class SnapshotRoutes:
             await self._require_readable_store()
             read_view, view, engine = await self._open_view(request, options.consistency)
             with closing(view):
-                known = self._replica.wall_clock.known()
+                saved_at: tuple[int, int] = await wait_for(
+                    lambda done: self._replica.wall_clock.read(lambda *times: done(times, None))
+                )
                 datacenter = self._settings.datacenter
                 encode = partial(
                     state_chunks,
                     view,
                     datacenter,
-                    known,
+                    saved_at,
                     secrets=secrets,
                     protections=self._protections(),
                 )
