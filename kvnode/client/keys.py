@@ -3,7 +3,9 @@
 from __future__ import annotations  # otherwise inspect.signature fails on the lazy imports
 
 import json
+import time
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
 from kvnode.client import results
@@ -31,6 +33,9 @@ from kvnode.errors import DoubtfulChange, NotNow
 if TYPE_CHECKING:  # slow to import
     from kvnode.client.feed import ChangeFeed
     from kvnode.client.search import KeyMatch
+
+_PURGE_S = 300
+"""The extra time of a purge, which searches all keys."""
 
 
 class Keys:
@@ -153,7 +158,16 @@ class Keys:
         path = kv_path(key if recurse else require_key(key), "/history/")
         query = make_query(recurse=recurse)
         # Not retried after an unknown outcome, because a second purge would return 0.
-        return results.parse_purged((await self.requester.request("DELETE", path, query)).body)
+        purge = partial(self.requester.request, "DELETE", path, query)
+        try:
+            reply = await purge(
+                retry=False, deadline=time.monotonic() + self.requester.timeout_s + _PURGE_S
+            )
+        except NotNow as error:
+            if error.took_effect != "no":
+                raise
+            reply = await purge()  # an outage gets only the usual timeout
+        return results.parse_purged(reply.body)
 
     async def mark_sensitive(self, name: str) -> bool:
         """Mark a key or a folder, so that commands and the web UI do not display its values.

@@ -1,4 +1,6 @@
-"""The client tells a server without sensitive marks from marks that it cannot read."""
+"""Reads of sensitive marks, and purges, against scripted servers."""
+
+import asyncio
 
 import pytest
 from aiohttp import web
@@ -34,3 +36,25 @@ async def test_only_the_servers_own_404_means_that_there_are_no_marks(
         else:
             with pytest.raises(BadRequest):
                 await kv.sensitive_marks()
+
+
+@pytest.mark.parametrize("is_leaderless", [False, True])
+async def test_purge_outlasts_the_timeout_and_is_retried_after_an_election(
+    is_leaderless: bool,
+) -> None:
+    attempts = []
+
+    async def handler(request: web.Request) -> web.Response:
+        if request.method == "DELETE":
+            attempts.append(request)
+            if not is_leaderless:
+                await asyncio.sleep(kv.requester.timeout_s * 1.5)
+            elif len(attempts) == 1:
+                return web.Response(status=503, text="No cluster leader", headers=KVNODE)
+        return web.json_response({"Purged": 1}, headers=KVNODE)
+
+    async with serving(handler) as address, client(address) as kv:
+        await kv.requester.is_consul()
+        kv.requester.timeout_s = 30 if is_leaderless else 0.1
+        assert await kv.purge_history("pw") == 1
+    assert len(attempts) == 1 + is_leaderless

@@ -70,8 +70,9 @@ function keyRow(step, isExpanded, isMasked) {
     row.append(
       ...comparison(step.isConflict ? "This write" : "", step.before, step.after, isMasked),
     );
-    if (step.isConflict)
-      {row.append(...comparison("Since then", step.after, step.current, isMasked));}
+    if (step.isConflict) {
+      row.append(...comparison("Since then", step.after, step.current, isMasked));
+    }
     const reveal = () => row.replaceWith(keyRow(step, true, false));
     if (isMasked) row.append(button("Reveal", reveal, "", `Reveal the values of ${step.key}`));
   };

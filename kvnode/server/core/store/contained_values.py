@@ -14,8 +14,8 @@ _COMMON: Final = frozenset(
     b"localhost 127.0.0.1 0.0.0.0".split()
 )
 _ENCODED_BYTES_MAX: Final = 1024
-_FEW_HEADS: Final = 32
-"""Up to this many, searching for each head is faster than looking up each position of a value."""
+_FEW_HEADS: Final = 16
+"""Up to this many, searching for each head is faster than looking up the words of a record."""
 _STEP_BYTES: Final = 2048
 
 
@@ -24,6 +24,8 @@ class ContainedValues:
 
     def __init__(self) -> None:
         self._lengths: dict[bytes, set[int]] = {}
+        self._words: set[int] = set()
+        """The first two 4-byte words of each value. Wherever the value is, one of them has an even offset."""
         self._tails: set[tuple[int, bytes]] = set()
         self._digests: set[bytes] = set()
 
@@ -38,12 +40,18 @@ class ContainedValues:
             forms |= {quote_from_bytes(value, safe="").encode(), in_json.encode()}
         for form in forms:
             self._lengths.setdefault(form[:_HEAD_BYTES], set()).add(len(form))
+            self._words.update(_words(form[:4]), _words(form[1:5]))
             self._tails.add((len(form), form[-_HEAD_BYTES:]))
             self._digests.add(_digest(form))
 
     def may_be_in(self, record: bytes) -> bool:
         """Whether ``are_in`` can be true for a part of a record. This is fast."""
-        return len(self._lengths) > _FEW_HEADS or any(map(record.__contains__, self._lengths))
+        if len(self._lengths) <= _FEW_HEADS:
+            return max(map(record.find, self._lengths), default=-1) >= 0
+        lacks = self._words.isdisjoint
+        return len(record) > _STEP_BYTES or not (
+            lacks(_words(record)) and lacks(_words(record[2:]))
+        )
 
     def are_in(self, text: bytes) -> Steps[bool]:
         """Whether a text contains one of the values. Part of a longer number does not count."""
@@ -64,6 +72,10 @@ class ContainedValues:
         found = text[start:end]
         is_continued = text[start - 1 : start].isdigit() or text[end : end + 1].isdigit()
         return not (is_continued and found.isdigit()) and _digest(found) in self._digests
+
+
+def _words(data: bytes) -> memoryview:
+    return memoryview(data[: len(data) & ~3]).cast("I")
 
 
 def _digest(value: bytes) -> bytes:

@@ -14,7 +14,7 @@ counts only where a move or a copy can explain it. A value that contains an eras
 The node that receives the request makes the plan, so these rules can change without a feature level.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
@@ -116,22 +116,27 @@ def plan_purge(
         is_explained = is_copy or purge.selects(key) or key in related or key in copies
         return is_explained or len(fingerprint) > _SHORT_BYTES_MAX
 
-    def check(key: bytes, record: bytes, found: set[bytes]) -> Steps[None]:
-        if has_erased_value(key, record) or (
-            contained.may_be_in(record)
-            and may_read(key)
-            and (yield from contained.are_in(value_in(key, record)))
-        ):
-            found.add(key)
+    def search(records: Iterable[tuple[bytes, bytes]], found: set[bytes]) -> Steps[None]:
+        for key, record in records:
+            if record and (
+                has_erased_value(key, record)
+                or (
+                    contained.may_be_in(record)
+                    and may_read(key)
+                    and (yield from contained.are_in(value_in(key, record)))
+                )
+            ):
+                found.add(key)
+            yield
 
     if erased:
-        for index, key, revision in stored_changes(past):
-            if not purge.selects(key) and (index, key) not in moved:
-                yield from check(key, revision.record, plan.earlier)
-            yield
-        for raw, record in scan_in_chunks(past.engine.scan, *key_range(KV, b"")):
-            yield from check(raw[1:], record, plan.current)
-            yield
+        remaining = (
+            (key, b"" if purge.selects(key) or (index, key) in moved else revision.record)
+            for index, key, revision in stored_changes(past)
+        )
+        yield from search(remaining, plan.earlier)
+        rows = scan_in_chunks(past.engine.scan, *key_range(KV, b""))
+        yield from search(((raw[1:], record) for raw, record in rows), plan.current)
     return plan
 
 

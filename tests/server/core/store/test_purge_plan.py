@@ -152,6 +152,7 @@ def test_plan_does_not_confirm_a_guess_of_a_hidden_value(leader):
     ("erased", "value", "is_named"),
     [
         (b"hunter2", b"pg://app:hunter2@db", True),
+        *[(b"s3cret", b"=" * offset + b"s3cret", True) for offset in range(1, 5)],
         (b"hunter2\n", b"x" * 2045 + b"hunter2", True),
         (b"p@ss/w0rd", b"pg://app:p%40ss%2Fw0rd@db", True),
         (b'pass"word', b'{"pw": "pass\\"word"}', True),
