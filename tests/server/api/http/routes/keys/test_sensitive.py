@@ -9,6 +9,7 @@ from kvnode.server.api.backup.archive.state import EXTRA
 from kvnode.server.core.store.commands import sensitive
 from kvnode.server.core.store.commands.kv import KvSet
 from kvnode.server.core.store.commands.sensitive import SetSensitive
+from tests.support.replicas import ObservedReplica
 from tests.support.server import HttpNode, Start
 from tests.support.store.checks import check
 
@@ -132,3 +133,15 @@ async def test_restore_adds_the_marks_of_the_archive_and_removes_none(
 def test_archive_with_an_invalid_mark_is_rejected(names: list[object]) -> None:
     with pytest.raises(BadArchive):
         archived_marks({EXTRA: {b"Sensitive": names}})
+
+
+@pytest.mark.real_time
+async def test_marks_are_rejected_while_a_rollback_is_possible(node: HttpNode) -> None:
+    unmarked = (await node.request("GET", "/v1/snapshot")).body
+    await node.request_json("PUT", f"{MARKS}/pw")
+    marked = (await node.request("GET", "/v1/snapshot")).body
+    async with HttpNode(ObservedReplica(level=8)) as older:
+        assert b"once the upgrade is finished" in (await older.request("PUT", f"{MARKS}/pw")).body
+        assert b"has sensitive marks" in (await older.request("PUT", "/v1/snapshot", marked)).body
+        assert (await older.request("PUT", "/v1/snapshot", unmarked)).status == 200
+        assert await older.request_json("GET", MARKS) == []
