@@ -12,7 +12,7 @@ from kvnode.cli.app import app
 from tests.cli.shared_nodes import Run
 from tests.support.processes import Agent
 
-SECRETS = ("swordfish", "c3dvcmRmaXNo")
+SECRETS = ("tigerfish", "dGlnZXJmaXNo")
 """The start of every secret, and its base64."""
 
 
@@ -32,7 +32,7 @@ def kv(run: Run) -> Iterator[Run]:
     remove_marks()
     kv("sensitive add s/pw")
     for number in "12":
-        kv(f"put s/pw swordfish{number}")
+        kv(f"put s/pw tigerfish{number}")
         kv(f"put s/pwd plainfish{number}")
     yield kv
     remove_marks()
@@ -48,11 +48,11 @@ def is_masked(text: str) -> bool:
     [
         ("history s/pw", 0),
         ("changes s/ --initial -n 2", 0),
-        ("grep -i 'SWORDFIS.|plain' s/ --history", 0),
+        ("grep -i 'TIGERFIS.|plain' s/ --history", 0),
         ("diff s/pw", 0),
         ("diff --recurse s/ t/", 1),
         ("diff --recurse t/ s/", 1),
-        ("import --prefix s/ --dry-run --show-values pw=swordfish3 pwd=plain3", 0),
+        ("import --prefix s/ --dry-run --show-values pw=tigerfish3 pwd=plain3", 0),
         ("import --from s/ --prefix t/ --dry-run --show-values", 0),
         ("cp --recurse s/ t/ --dry-run --show-values", 0),
         ("mv s/pw t --dry-run --show-values", 0),
@@ -69,11 +69,11 @@ def test_value_is_displayed_only_on_request(kv: Run, line: str, code: int, outpu
     masked = kv(f"{line} -o {output}", code, stdin)
     assert is_masked(masked), masked
     assert ("plain" in masked) == ("s/pw" not in line)
-    assert "swordfish" in kv(f"{line} -o {output} --show-sensitive", code, stdin)
+    assert "tigerfish" in kv(f"{line} -o {output} --show-sensitive", code, stdin)
 
 
 def test_reads_deliver_the_value_and_masked_json_has_none(kv: Run) -> None:
-    assert kv("get s/pw") == "swordfish2"
+    assert kv("get s/pw") == "tigerfish2"
     assert SECRETS[1] in kv("export s/")
     entry = json.loads(kv("history s/pw -o json"))[0]["entry"]
     assert entry["sensitive"]
@@ -86,7 +86,7 @@ def test_moved_and_deleted_keys_stay_masked(kv: Run) -> None:
     assert is_masked(kv("history s/pw"))
     assert is_masked(kv("history s/moved"))
     kv("sensitive remove s/moved")
-    assert "swordfish2" in kv("history s/moved")
+    assert "tigerfish2" in kv("history s/moved")
 
 
 def test_mark_that_would_have_no_effect_is_an_error(kv: Run) -> None:
@@ -125,7 +125,7 @@ def test_saved_promotion_is_masked_and_marks_the_target(kv: Run, tmp_path: Path)
     assert is_masked(kv(f"apply {plan} --dry-run --show-values"))
     assert "t/" not in kv("sensitive list")
     kv(f"apply {plan}")
-    assert (kv("get t/pw"), kv("sensitive list")) == ("swordfish2", "s/own\ns/pw\nt/pw\n")
+    assert (kv("get t/pw"), kv("sensitive list")) == ("tigerfish2", "s/own\ns/pw\nt/pw\n")
 
 
 def test_archive_carries_its_marks(kv: Run, run: Run, tmp_path: Path) -> None:
@@ -160,7 +160,7 @@ def test_everything_is_masked_if_the_marks_cannot_be_read(tmp_path: Path) -> Non
         def kv(line: str) -> Result:
             return CliRunner().invoke(app, ["kv", *line.split()], env=env)
 
-        kv("put s/pw swordfish")
+        kv("put s/pw tigerfish")
         assert "all values are masked" in kv("history s/pw").stderr
         for line in (
             "history s/pw",

@@ -6,7 +6,7 @@ from tests.server.api.ui.sites import Site
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 
-SHOWS_SECRET = "document.body.innerText.includes('swordfish')"
+SHOWS_SECRET = "document.body.innerText.includes('tigerfish')"
 SHOWS_EDITOR = "document.getElementById('value').checkVisibility()"
 
 
@@ -17,7 +17,7 @@ async def mark(site: Site, name: str) -> None:
 async def test_value_is_masked_everywhere_until_it_is_revealed(site: Site) -> None:
     tab = site.tab
     await mark(site, "pw")
-    for key, value in (("pw", "swordfish1"), ("pw", "swordfish2"), ("pwd", "a fish")):
+    for key, value in (("pw", "tigerfish1"), ("pw", "tigerfish2"), ("pwd", "a fish")):
         await site.put(key, value)
     await site.open("pw")
     await tab.wait_for_text("The value is sensitive")
@@ -39,17 +39,17 @@ async def test_value_is_masked_everywhere_until_it_is_revealed(site: Site) -> No
     await tab.click("#save")
     await tab.wait_for_text("Saved.")
     stored = await site.nodes.session.get(f"{site.url}/v1/kv/{site.prefix}pw?raw")
-    assert await stored.text() == "swordfish2"
+    assert await stored.text() == "tigerfish2"
 
     await tab.click("#reveal")
-    await tab.wait_for_text("swordfish1")
+    await tab.wait_for_text("tigerfish1")
     await tab.until(SHOWS_EDITOR)
 
 
 async def test_open_key_is_masked_when_a_secret_is_copied_over_it(site: Site) -> None:
     tab = site.tab
     await mark(site, "vault/")
-    await site.put("vault/pw", "swordfish")
+    await site.put("vault/pw", "tigerfish")
     await site.put("plain", "harmless")
     await site.open("plain")
     await tab.until(SHOWS_EDITOR)
