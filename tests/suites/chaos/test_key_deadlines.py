@@ -65,7 +65,7 @@ async def test_deadline_of_the_last_release_survives_an_upgrade_and_then(event, 
             node.start()
             await cluster.ready()
         leader = await cluster.leader()
-        await leader.request_json("PUT", "/upgrade/finalize")
+        await leader.request_json("POST", "/upgrade/finalize")
         await put(cluster, "overdue", 35)
         await asyncio.sleep(2)
         if event == "outage":

@@ -15,7 +15,7 @@ from kvnode.server.replication.replica.requests.intake import Intake
 
 SWEEP_S: Final = 8 * 3600
 """The time between sweeps. A replaced row may need three: to leave the write buffer, to age, and to go."""
-_SWEPT_BYTES_PER_S: Final = 10_000
+_SWEPT_BYTES_PER_S: Final = 100_000
 """A small store with a short ``history_keep_s`` is swept sooner, as long as that stays this cheap."""
 
 
