@@ -69,7 +69,11 @@ def _leaves_the_source(batch: Batch, index: int, command: KvCopy) -> Steps[Resul
 plant(
     "a new leader dates keys by its own clock",
     "RC-83",
-    rewriting(Timekeeper._end_round, "+ earliest -", "+ int(self._wall_clock.local() * SECOND) -"),
+    rewriting(
+        Timekeeper._end_round,
+        ".proven(earliest)",
+        ".proven(int(self._wall_clock.local() * SECOND))",
+    ),
     faults=("wrong_time", "transfer"),
     workloads=("beyond consul",),
 )

@@ -119,10 +119,10 @@ async def restore(
 def _deadlines(replica: ReplicaFacade, meta: ArchiveMeta, loaded: LoadedArchive) -> Iterable[Row]:
     """Return the rows of the keys' deadlines. Without them, each TTL starts again."""
     members = [member.node_id for member in replica.status().members]
-    now, age_us = replica.wall_clock.time(), 0
-    if meta.saved_at and members == [server[0] for server in meta.servers]:
-        age_us = replica.cluster_time().age(meta.index, stamp_time(meta.saved_at))
-    return deadline_rows(loaded.deadlines, now, age_us if len(members) == 1 else None)
+    is_alone, time, own = len(members) == 1, replica.cluster_time(), None
+    if meta.saved_at and is_alone and members == [server[0] for server in meta.servers]:
+        own = time.now, time.age(meta.index, stamp_time(meta.saved_at))
+    return deadline_rows(loaded.deadlines, replica.wall_clock.time(), own, is_alone=is_alone)
 
 
 class _Plan(NamedTuple):

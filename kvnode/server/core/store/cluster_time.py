@@ -36,8 +36,11 @@ class ClusterTime(NamedTuple):
 
     now: Int63 = 0
     earliest: Int63 = 0
-    latest: Int63 = 0
-    """A quorum's wall clocks put the Unix time of that moment between these two. Otherwise both are 0."""
+    """A Unix time that a quorum's wall clocks had reached at that moment, or 0."""
+    epoch: Int63 = 0
+    """The count may advance up to the Unix time minus this. It is 0 until the clocks have agreed."""
+    settled: Int63 = 0
+    """The marks after this index were made while the clocks did not agree, so they may still move."""
     resumed: Int63 = 0
     """The count at the end of the last outage or restore."""
     marks: Pairs = ()
@@ -74,6 +77,16 @@ class ClusterTime(NamedTuple):
         stamp, left_ns = ttl.countdown or (0, ttl.ttl_ns)
         return ttl.deadline or max(1, self.now - self.age(ttl.since, stamp) + left_ns // 1000 + 1)
 
+    def proven(self, earliest: int) -> ClusterTime:
+        """Advance by the time that has been lost, if a quorum's wall clocks have reached ``earliest``.
+
+        It may have been lost before the marks that are not settled, so their ages stay the same.
+        """
+        lost = max(0, earliest - self.epoch - self.now) if self.epoch else 0
+        at = bisect_right(self.marks, self.settled, key=itemgetter(0))
+        marks = self.marks[:at] + tuple((index, count + lost) for index, count in self.marks[at:])
+        return self._replace(now=self.now + lost, earliest=earliest, marks=marks)
+
     def thinned(self) -> ClusterTime:
         """Drop the marks that add little precision. The first and the last one stay."""
         kept = list(self.marks[:1])
@@ -89,18 +102,18 @@ def read_time(get: Get) -> ClusterTime:
     return recent._replace(marks=older.marks + recent.marks, uptime=older.uptime)
 
 
-def time_rows(get: Get, time: ClusterTime) -> dict[bytes, bytes]:
-    """Return the rows that record a later time, of which only the new marks are needed."""
-    recent = _read(get, _RECENT_KEY)
-    time = time._replace(
-        marks=recent.marks + tuple(mark for mark in time.marks if mark[0] > recent.marked_upto)
-    )
-    rows = {}
-    if len(time.marks) > _RECENT_MARKS_MAX or time.uptime:
-        older = _read(get, _OLDER_KEY)
-        marks = time._replace(marks=older.marks + time.marks).thinned().marks
-        rows[_OLDER_KEY] = ClusterTime(marks=marks[:-1], uptime=older.uptime or time.uptime)
+def time_rows(get: Get, time: ClusterTime, after: int) -> dict[bytes, bytes]:
+    """Return the rows that record a later time. Its marks replace the stored ones after an index."""
+    recent, rows = _read(get, _RECENT_KEY), {}
+    marks = tuple(mark for mark in recent.marks if mark[0] <= after)
+    if not marks or len(marks + time.marks) > _RECENT_MARKS_MAX:
+        stored = read_time(get)
+        marks = tuple(mark for mark in stored.marks if mark[0] <= after)
+        marks = time._replace(marks=marks + time.marks).thinned().marks
+        rows[_OLDER_KEY] = ClusterTime(marks=marks[:-1], uptime=stored.uptime or time.uptime)
         time = time._replace(marks=marks[-1:], uptime=())
+    else:
+        time = time._replace(marks=marks + time.marks)
     return {raw: encode_summary(raw, row) for raw, row in (rows | {_RECENT_KEY: time}).items()}
 
 

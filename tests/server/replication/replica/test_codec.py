@@ -131,7 +131,7 @@ COMMANDS: list[Command] = [
     KvExpire(((b"k", 7), (b"l", 8))),
     RecordChange(AdminChange("member", "remove", "n", "id", b"{}", b"", Author("a", "ç"))),
     KvCountdowns(10**15, ((b"k", 7, 10**9),)),
-    MarkTime(ClusterTime(9, 10**15, 10**15 + 1, 3, ((7, 9),), ((1, 2),))),
+    MarkTime(ClusterTime(9, 10**15, 10**15 - 9, 7, 3, ((7, 9),), ((1, 2),)), 5),
     KvDeadlines((b"k",)),
     SweepFiles(600),
     KvBatch((KeyWrite(b"k", 0, b"v", 2**64 - 1, 10**9), KeyWrite(b"l", 7, None))),

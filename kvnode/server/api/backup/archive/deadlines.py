@@ -2,7 +2,7 @@
 
 A key records the time that it had left. It also records the Unix time at which that ends, if several clocks
 vouch for it. A restore stages both, and the leader counts the archive's age as far as a quorum's clocks
-prove it (RC-83).
+prove it (RC-83). A lone node dates its own archives by its count of time.
 """
 
 from collections.abc import Iterable, Iterator
@@ -23,14 +23,26 @@ class ArchivedDeadline(NamedTuple):
     left_ns: int
     deadline_us: int
     """The Unix time, or 0 if it was not confirmed."""
+    count: int
+    """The deadline on the count of time of the saved cluster, or 0."""
 
 
-def ttl_fields(ttl: KeyTtl, time: ClusterTime) -> Fields:
+class SavedAt(NamedTuple):
+    """The moment of a backup."""
+
+    time: ClusterTime = ClusterTime()
+    latest: int = 0
+    """A Unix time in microseconds that had not passed, or 0 if too few clocks were read."""
+
+
+def ttl_fields(ttl: KeyTtl, saved: SavedAt) -> Fields:
     """Return the fields that only kvnode writes for a key with a TTL."""
-    left_ns = min(max(0, time.deadline(ttl) - time.now) * 1000, ttl.ttl_ns)
+    left_ns = min(max(0, saved.time.deadline(ttl) - saved.time.now) * 1000, ttl.ttl_ns)
     fields: Fields = {b"TTL": ttl.ttl_ns, b"TTLLeft": left_ns}
-    if time.latest:
-        fields[b"ExpiresAt"] = time.latest + left_ns // 1000
+    if saved.latest:
+        fields[b"ExpiresAt"] = saved.latest + left_ns // 1000
+    elif saved.time.now:
+        fields[b"TTLCount"] = saved.time.now + left_ns // 1000
     return fields
 
 
@@ -42,23 +54,30 @@ def archived_deadline(key: bytes, fields: Fields) -> ArchivedDeadline | None:
     """
     if b"TTLLeft" not in fields:
         return None
-    left_ns = number(fields, b"TTLLeft", 0, INT64_MAX)
-    return ArchivedDeadline(key, left_ns, number(fields, b"ExpiresAt", 0, INT64_MAX))
+    names = b"TTLLeft", b"ExpiresAt", b"TTLCount"
+    return ArchivedDeadline(key, *[number(fields, name, 0, INT64_MAX) for name in names])
 
 
 def deadline_rows(
-    deadlines: Iterable[ArchivedDeadline], now: float, lone_age_us: int | None
+    deadlines: Iterable[ArchivedDeadline],
+    now: float,
+    own: tuple[int, int] | None,
+    *,
+    is_alone: bool,
 ) -> Iterator[Row]:
     """Yield the rows that stage the deadlines.
 
     Args:
         deadlines: In the order of their keys.
         now: The Unix time of the restore, by which a node of level 8 would continue.
-        lone_age_us: On a lone node, which has no clocks to compare, the age of the archive that it knows.
+        own: For a lone node's own archive, its count, and the age of an archive of level 8.
+        is_alone: Whether there are no clocks to compare.
     """
-    for key, left_ns, deadline_us in deadlines:
-        if deadline_us and lone_age_us is None:
+    for key, left_ns, deadline_us, count in deadlines:
+        countdown = Countdown(stamp_time(now), left_ns)
+        if deadline_us and not is_alone:
             countdown = Countdown(max(0, deadline_us - left_ns // 1000) | 1, left_ns)
-        else:
-            countdown = Countdown(stamp_time(now), max(0, left_ns - (lone_age_us or 0) * 1000))
+        elif own is not None:
+            rest_ns = (count - own[0]) * 1000 if count else left_ns - own[1] * 1000
+            countdown = countdown._replace(left_ns=min(max(0, rest_ns), left_ns))
         yield countdown_row(key, countdown)

@@ -50,13 +50,14 @@ class MarkTime(NamedTuple):
     """Record a later time. Result: True."""
 
     time: ClusterTime
-    """Without the marks that earlier entries have stored."""
+    after: Int63
+    """The stored marks up to this index stay, and ``time`` has only the later ones."""
 
 
 @applies(MarkTime, 80, INTERNAL)
 def mark_time(batch: Batch, index: int, command: MarkTime) -> Result:
     """Store the count, and add the marks."""
-    batch.overlay.update(time_rows(batch.get, command.time))
+    batch.overlay.update(time_rows(batch.get, command.time, command.after))
     return Result(True, index)
 
 
@@ -69,11 +70,11 @@ class KvDeadlines(NamedTuple):
 
 @applies(KvDeadlines, 81, INTERNAL)
 def store_deadlines(batch: Batch, index: int, command: KvDeadlines) -> Steps[Result]:
-    """Store the deadline of each key whose TTL precedes a mark."""
+    """Store the deadline of each key whose TTL precedes a settled mark."""
     time = read_time(batch.get)
     for key in command.keys:
         ttl = find(batch.get, TTLS + key, decode_ttl)
-        if ttl is not None and ttl.since <= time.marked_upto:
+        if ttl is not None and ttl.since <= time.settled:
             batch.overlay[TTLS + key] = ttl._replace(deadline=time.deadline(ttl)).encode()
         yield
     return Result(True, index)

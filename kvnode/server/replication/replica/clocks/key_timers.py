@@ -7,6 +7,7 @@ A proposed expiry includes the index at which the TTL started, so a key that has
 meantime survives, whichever entry comes first.
 """
 
+import math
 from collections import OrderedDict
 from itertools import batched
 from typing import Final
@@ -88,18 +89,20 @@ class KeyTimers:
             self._since.pop(key, None)
         else:
             self._set(key, ttl, self._clock.advance() + ttl.ttl_ns / 1e9)
-            if ttl.ttl_ns > GRACE_S * 1e9:  # after an outage, a shorter one starts again anyway
-                self._timekeeper.wanted_upto = ttl.since
 
     def _set(self, key: bytes, ttl: KeyTtl, at: float) -> None:
         self._deadlines.set(key, at)
         self._since[key] = ttl.since
+        if ttl.ttl_ns > GRACE_S * 1e9:  # after an outage, a shorter one starts again anyway
+            self._timekeeper.wanted_upto = max(self._timekeeper.wanted_upto, ttl.since)
         if ttl.ttl_ns > LONG_TTL_S * 1e9 and not ttl.deadline:
             self._unstored[key] = None
 
     def run(self) -> None:
         """Propose the expiries that are due, and the deadlines that are to be stored."""
-        self._timekeeper.has_keys = bool(self._since)
+        self._timekeeper.due_in_s = (
+            self._deadlines.earliest - self._clock.now if self._since else math.inf
+        )
         if not self._timekeeper.is_current:
             return
         time, now = self._timekeeper.time(), self._clock.now
@@ -117,7 +120,7 @@ class KeyTimers:
         for keys in batched(due, KEYS_PER_ENTRY, strict=False):
             self._expire(keys)
         if self._unstored and self._store.level() >= Feature.CLUSTER_TIME.level:
-            self._store_deadlines(time.old_upto(STORE_AFTER_S * SECOND))
+            self._store_deadlines(min(time.settled, time.old_upto(STORE_AFTER_S * SECOND)))
 
     def _walk(self, after: bytes, time: ClusterTime) -> None:
         """Start the timers of the next keys, or shorten them by the time that the cluster has counted."""

@@ -2,10 +2,9 @@
 
 Each round notes the applied index and the count, and only then asks the other members for the time of day.
 So no reading precedes the mark, even if this machine has been frozen. The count advances by the time for
-which the leader has run, or by what a quorum's wall clocks prove to have passed since the previous round, if
-that is more.
+which the leader has run, and by what a quorum's wall clocks prove to have been lost since they last agreed.
 
-Below feature level 9 the count stays in the leader's memory, and the first entry carries it over.
+Below feature level 9 the count stays with the leader, and the first entry carries it over.
 """
 
 import math
@@ -21,24 +20,22 @@ from kvnode.server.core.store.commands.acl import read_acl_index
 from kvnode.server.core.store.commands.kv_expiry import MarkTime
 from kvnode.server.replication.replica.clocks.leader_clock import OUTAGE_MIN_S, LeaderClock, Propose
 from kvnode.server.replication.replica.node import NodeContext
-from kvnode.server.replication.replica.wall_clock import INTERVAL_S, WallClock
+from kvnode.server.replication.replica.wall_clock import INTERVAL_S, SKEW_MAX_S, WallClock
 
-WITH_KEYS_S: Final = 1.0
-"""The time between marks while a key has a TTL."""
 PROMPT_S: Final = 0.2
-"""The same after a write for which an outage should count, which it does only behind a mark."""
-WITH_CHANGES_S: Final = 60.0
-"""The same while keys or ACLs change. It is less if ``history_keep_s`` is short."""
+"""The time between marks after a write for which an outage should count, which it does only behind a mark."""
+DUE_S: Final = 1.0
+"""The same while a key is due within ``IN_USE_S``, so that the next leader can recognize an outage."""
+IN_USE_S: Final = 60.0
+"""The same while a key has a TTL, or keys or ACLs change. It is less if ``history_keep_s`` is short."""
 IDLE_S: Final = 600.0
-_SAVE_S: Final = 60.0
-"""A lone node saves its count this often, and more often after a start, so that short runs add up."""
 
 
 class Timekeeper:
     """Keeps the time while this node is the leader.
 
     Attributes:
-        has_keys: Whether a key has a TTL. ``KeyTimers`` sets it.
+        due_in_s: The time until the next key expires, at least. ``KeyTimers`` sets it and ``wanted_upto``.
         wanted_upto: An index that needs a prompt mark.
     """
 
@@ -53,15 +50,13 @@ class Timekeeper:
 
     def stop(self) -> None:
         """Forget the count, which another leader may continue."""
-        self.has_keys = self._is_reading = self._is_logging = False
+        self.due_in_s, self.wanted_upto = math.inf, 0
         self._time: ClusterTime | None = None
         """The result of the last round, which the log may not have yet."""
         self._logged = ClusterTime()
-        self._log_after_s = math.inf
-        """How long the log can wait for the last round."""
-        self.wanted_upto = 0
         self._offset = 0
         """The count minus the time for which the leader has run."""
+        self._is_reading = self._is_logging = self._has_changes = self._is_doubted = False
         self._began_at = self._node.scheduler.time()
         self._read_at = self._saved_at = -math.inf
 
@@ -85,37 +80,46 @@ class Timekeeper:
         return int(self._clock.ran * SECOND)
 
     def run(self) -> None:
-        """Start a round, and log its result, if those are due."""
-        node, store = self._node, self._node.store
+        """Start a round, and record its result, if those are due."""
+        store, now = self._node.store, self._node.scheduler.time()
         if self._time is None:
             if store.applied_index < self._clock.inherited_index:
                 return
-            self._time = self._continue(read_time(store.engine.get))
-        now = node.scheduler.time()
-        pause_s = WITH_KEYS_S if self.has_keys else min(self._with_changes_s(), INTERVAL_S)
-        if self.wanted_upto > self._time.marked_upto:
-            pause_s = PROMPT_S
+            time = self._logged = read_time(store.engine.get)
+            self._time = self._with_saved(time) if self._wall_clock.is_alone else time
+            self._offset = self._time.now - self._ran()
+            # Otherwise a series of short terms would never date a write.
+            self.wanted_upto = max(self.wanted_upto, store.meta.kv_index)
+        pause_s = min(self._pause_s(self._time), max(DUE_S, self._keep_s() / 100), INTERVAL_S)
         if not self._is_reading and (now >= self._read_at + pause_s or not self.is_current):
             self._is_reading = True
             changed_at = max(store.meta.kv_index, read_acl_index(store.engine.get))
+            self._has_changes = changed_at > self._logged.marked_upto
             count = self._ran() + self._offset
             self._wall_clock.read(
-                partial(self._end_round, self._clock.term, now, store.data_index, changed_at, count)
+                partial(self._end_round, self._clock.term, now, store.data_index, count)
             )
-        if store.level() >= Feature.CLUSTER_TIME.level and self._read_at > -math.inf:
-            self._log(0 if self.has_keys else self._log_after_s)
+        if self.is_current:
+            self._log(self._time)
             self._save(now)
 
-    def _with_changes_s(self) -> float:
-        keep_s = self._node.settings.history_keep_s or math.inf
-        return min(max(WITH_KEYS_S, keep_s / 100), WITH_CHANGES_S)
+    def _keep_s(self) -> float:
+        return self._node.settings.history_keep_s or math.inf
+
+    def _pause_s(self, last: ClusterTime) -> float:
+        """Return how long the next mark can wait after ``last``."""
+        if self.wanted_upto > last.marked_upto:
+            return PROMPT_S
+        if self.due_in_s < math.inf:
+            # Without clocks that agree, an election loses the time since the last mark.
+            return DUE_S if self.due_in_s < IN_USE_S or self._is_doubted else IN_USE_S
+        return min(max(DUE_S, self._keep_s() / 100), IN_USE_S) if self._has_changes else IDLE_S
 
     def _end_round(
         self,
         term: int | None,
         started_at: float,
         index: int,
-        changed_at: int,
         count: int,
         earliest: int,
         latest: int,
@@ -123,64 +127,77 @@ class Timekeeper:
         before = self._time
         if term != self._clock.term or before is None:
             return
-        self._is_reading = False
-        resumed_at = self._clock.resumed_at
-        is_prompt = started_at < max(self._began_at, resumed_at) + OUTAGE_MIN_S
-        if is_prompt and not (self.is_current or latest or self._wall_clock.is_alone):
-            return  # without readings an outage would never count, so the next tick tries again
-        proven = before.now + earliest - before.latest if before.latest else 0
-        now = max(count, proven)
+        time = before._replace(now=count).proven(earliest)
         # A follower cannot tell an outage from its own pause or restart, but the wall clocks can.
-        is_suspected = resumed_at > max(self._read_at, self._began_at - OUTAGE_MIN_S)
+        is_suspected = self._clock.resumed_at > max(self._read_at, self._began_at - OUTAGE_MIN_S)
         is_refuted = 0 < latest - before.earliest <= OUTAGE_MIN_S * SECOND
-        has_resumed = (
-            proven - count > OUTAGE_MIN_S * SECOND
-            or (is_suspected and not is_refuted)
-            or before.marked_upto < self._node.store.restored_index <= index
-        )
-        marks = before.marks + ((index, now),) * (index > before.marked_upto)
-        resumed = now if has_resumed else before.resumed
-        time = ClusterTime(now, earliest, latest, resumed, marks, before.uptime)
-        self._time = time if len(marks) % 64 else time.thinned()
-        self._offset = max(self._offset, now - self._ran())
-        self._log_after_s = IDLE_S
-        if changed_at > self._logged.marked_upto:
-            # Otherwise a series of short terms would never date a write.
-            is_first = self._read_at == -math.inf
-            self._log_after_s = 0 if is_first else self._with_changes_s()
-        self._read_at = started_at
+        is_restored = before.marked_upto < self._node.store.restored_index <= index
+        if (is_suspected and not is_refuted) or is_restored:
+            time = time._replace(resumed=time.now)
+        elif (lost := time.now - count) > OUTAGE_MIN_S * SECOND:
+            # If it is proven only now, the outage has had its grace.
+            is_new = before.settled == before.marked_upto
+            time = time._replace(resumed=time.now if is_new else time.resumed + lost)
+        if index > time.marked_upto:
+            time = time._replace(marks=(*time.marks, (index, time.now)))
+        is_agreed = earliest and latest - earliest <= SKEW_MAX_S * SECOND
+        self._is_doubted = not (is_agreed or self._wall_clock.is_alone)
+        if not (self._is_doubted and time.epoch):
+            epoch = max(0, latest - time.now) if is_agreed else 0
+            # A median that moves back and forth between two clocks must not be counted each time.
+            is_noise = 0 < time.epoch - epoch <= SKEW_MAX_S * SECOND
+            time = time._replace(epoch=time.epoch if is_noise else epoch, settled=time.marked_upto)
+        self._time = time if len(time.marks) % 64 else time.thinned()
+        self._offset = max(self._offset, time.now - self._ran())
+        self._read_at, self._is_reading = started_at, False
 
-    def _log(self, pause_s: float) -> None:
-        time, logged = self._time, self._logged
+    def _log(self, time: ClusterTime) -> None:
+        logged = self._logged
         if (
-            time is None
+            time is logged
             or self._is_logging
-            or time is logged
-            or time.now < logged.now + pause_s * SECOND
+            or self._node.store.level() < Feature.CLUSTER_TIME.level
         ):
+            return
+        if (pause_s := self._pause_s(logged)) > DUE_S and time.now < logged.now + pause_s * SECOND:
             return
 
         def done(succeeded: bool) -> None:
             self._is_logging = False
             if succeeded:
-                self._logged = time
+                self._logged, self._has_changes = time, False
 
         self._is_logging = True
-        marks = tuple(mark for mark in time.marks if mark[0] > logged.marked_upto)
-        command = MarkTime(time._replace(marks=marks, uptime=() if logged.marks else time.uptime))
+        after = logged.marked_upto if set(logged.marks[-1:]) <= set(time.marks) else logged.settled
+        marks = tuple(mark for mark in time.marks if mark[0] > after)
+        command = MarkTime(
+            time._replace(marks=marks, uptime=() if logged.marks else time.uptime), after
+        )
         self._propose(command, self._clock.in_this_term(done))
 
-    def _continue(self, time: ClusterTime) -> ClusterTime:
-        """Continue from the log, and on a lone node from its file. Without that, deadlines pass later."""
-        self._logged, now = time, time.now
-        if self._wall_clock.is_alone:
-            with suppress(ValueError, TypeError):
-                head, saved = msgpack.unpackb(self._node.identity.running_time)
-                if not time.marks:
-                    time = time._replace(uptime=self._uptime_at_level_8(head, saved))
-                elif head == time.marked_upto:
-                    now = max(now, int(saved * SECOND))
-        self._offset = now - self._ran()
+    def _save(self, now: float) -> None:
+        """On a lone node, keep the time in a file. It is saved often after a start, so short runs add up."""
+        pause_s = min(
+            max(1.0, (now - self._began_at) / 10), 5.0 if self.due_in_s < math.inf else IN_USE_S
+        )
+        if (
+            now >= self._saved_at + pause_s
+            and self._wall_clock.is_alone
+            and not self._node.store.is_new
+        ):
+            self._saved_at = now
+            self._node.identity.save_running_time(msgpack.packb(self.time()))
+
+    def _with_saved(self, time: ClusterTime) -> ClusterTime:
+        """Continue from that file, unless the log is ahead of it or has lost entries that it dates."""
+        with suppress(ValueError, TypeError):
+            fields = msgpack.unpackb(self._node.identity.running_time, use_list=False)
+            if len(fields) == len(ClusterTime._fields):
+                saved = ClusterTime(*fields)
+                is_usable = time.marked_upto <= saved.marked_upto <= self._node.store.data_index
+                return saved if is_usable and saved.now >= time.now else time
+            if not time.marks:
+                return time._replace(uptime=self._uptime_at_level_8(*fields))
         return time
 
     def _uptime_at_level_8(self, offset_s: float, spans: list[tuple[float, float]]) -> Pairs:
@@ -190,10 +207,3 @@ class Timekeeper:
         if ranges and abs(local - self._node.scheduler.time() - offset_s) <= 1:
             ranges[-1] = ranges[-1][0], local - 1
         return tuple((int(a * SECOND), int(b * SECOND)) for a, b in ranges if 0 <= a < b)
-
-    def _save(self, now: float) -> None:
-        pause_s = min(max(1.0, (now - self._began_at) / 10), _SAVE_S)
-        if now >= self._saved_at + pause_s and self._logged.marks and self._wall_clock.is_alone:
-            self._saved_at = now
-            state = self._logged.marked_upto, self.time().now / SECOND
-            self._node.identity.save_running_time(msgpack.packb(state))

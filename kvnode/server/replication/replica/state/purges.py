@@ -6,7 +6,7 @@ or for a backup, while the log is sent to nodes that join.
 
 A purge stays in the log only until ``disk.purge_record`` covers it. A restarted node finds one or the
 other, and starts over. ``SweepFiles`` does the same for expired values, without a record or a warning: its
-entry leaves the log only after the engine is clean, or on a busy node that will soon have another.
+entry leaves the log only after the engine is clean, or on a busy or full node that will have another.
 """
 
 from functools import reduce
@@ -84,7 +84,7 @@ class PurgeCleaner:
     def advance(self, now: float) -> int:
         """Take the next steps, and return the index up to which the log must now be compacted, or 0."""
         self._scan()
-        if self._is_sweeping and self.rows.is_done:
+        if self._is_sweeping and (self.rows.is_done or self.rows.obstacle is Obstacle.SPACE):
             self._is_sweeping = False
             self._entries.add()
         if self._prefix is not None:

@@ -3,6 +3,7 @@
 import pytest
 
 from kvnode.server.core.features import Feature
+from kvnode.server.core.store.cluster_time import ClusterTime
 from kvnode.server.core.store.commands.kv import KvSet
 from kvnode.server.core.store.commands.kv_copy import KvCopy
 from kvnode.server.core.store.commands.sessions import KvPut
@@ -69,7 +70,7 @@ def test_elections_do_not_move_the_deadline(wrong, error_s, age_s):
     assert deadline <= expiry(cluster) <= deadline + LATE_S + max(0, error_s) * (error_s < 5)
 
 
-@fails_with(Timekeeper._end_round, "proven - count > OUTAGE_MIN_S * SECOND", "proven > count")
+@fails_with(Timekeeper._end_round, "count) > OUTAGE_MIN_S * SECOND", "count) > 0")
 def test_crash_of_the_leader_gives_no_grace():
     cluster = started()
     cluster.run(2)
@@ -418,11 +419,65 @@ def test_rolling_restart_gives_no_grace():
     assert deadline <= expiry(cluster) <= deadline + LATE_S
 
 
+def test_loss_of_the_quorum_counts_although_the_leader_went_on_marking():
+    cluster = started()
+    deadline = put(cluster, 59)
+    cluster.run(2)
+    for machine in cluster.machines[1:]:
+        machine.kill()
+    cluster.run(20)
+    cluster.machines[1].start()
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
+@fails_with(ClusterTime.proven, "count + lost", "count")
+def test_outage_counts_once_the_clocks_agree_but_not_for_later_writes():
+    cluster = started(errors=[0, -7200])
+    deadline = put(cluster, 90)
+    cluster.run(2)
+    for machine in cluster.machines:
+        machine.kill()
+    cluster.run(40)
+    for machine in cluster.machines[:2]:
+        machine.start()
+    cluster.until(cluster.leader)
+    later = put(cluster, 70, b"later")
+    cluster.run(40)
+    cluster.machines[2].start()
+    cluster.run(3)
+    cluster.transfer_leadership_to(2)
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+    assert later <= expiry(cluster, b"later") <= later + LATE_S
+
+
+@fails_with(Timekeeper._end_round, "time.epoch if is_noise else epoch", "epoch")
+def test_clock_that_jumps_back_and_forth_does_not_speed_up_the_count():
+    cluster = started(errors=[0, 3, 7200])
+    cluster.run(2)
+    deadline = put(cluster, 50)
+    for _ in range(10):
+        cluster.machines[2].clock_error_s *= -1
+        cluster.run(2)
+    cluster.transfer_leadership_to(1)
+    assert deadline <= expiry(cluster) <= deadline + 2 * LATE_S
+
+
+def test_key_whose_deadline_is_far_needs_one_mark_a_minute():
+    cluster = started(2)
+    put(cluster, 10**6)
+    cluster.run(1)
+    store = cluster.leader().replica.store
+    before = store.applied_index
+    cluster.run(58)
+    assert store.applied_index == before
+
+
 def skip(cluster, seconds):
     """Let time pass at no cost, as if all machines had been suspended."""
     for machine in cluster.machines:
         machine.clock_error_s += seconds
-    cluster.run(1.1)
+    cluster.leader().replica.timekeeper.wanted_upto = cluster.leader().replica.store.data_index
+    cluster.run(MARKED_S)
 
 
 @fails_with(KeyTimers._set, "ttl.ttl_ns > LONG_TTL_S * 1e9", "False")
@@ -435,7 +490,8 @@ def test_long_ttl_stays_exact_after_the_marks_were_thinned():
     for _ in range(40):
         skip(cluster, 20)
     skip(cluster, 99_000)
-    cluster.run(35)
+    for _ in range(70):
+        skip(cluster, 0)
     cluster.transfer_leadership_to(1)
     assert deadline <= expiry(cluster) <= deadline + LATE_S
 
@@ -510,6 +566,20 @@ def test_keys_expire_before_the_finalization_and_after_a_rollback(count):
     assert deadline <= expiry(cluster) <= deadline + LATE_S
     returned = restart_with(cluster, PREVIOUS_BUILD)
     assert later <= expiry(cluster, b"later") <= returned + 50 + LATE_S
+
+
+def test_short_runs_of_a_lone_node_add_up_before_the_finalization():
+    """The key's stamp is so far behind that it lies in the time for which the last release ran."""
+    cluster = released(1)
+    cluster.run(65)
+    restart_with(cluster, CURRENT)
+    cluster.machines[0].clock_error_s = -60
+    deadline = put(cluster, 100)
+    cluster.machines[0].clock_error_s = 0
+    for _ in range(3):
+        cluster.run(20)
+        stop_all(cluster, 1)
+    assert deadline <= expiry(cluster) <= deadline + 4 * LATE_S
 
 
 def test_key_of_an_older_release_gets_its_deadline_at_the_level_floor():

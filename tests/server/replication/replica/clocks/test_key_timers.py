@@ -44,7 +44,9 @@ class Leader:
         self.entries = 0
         self.clock = FakeLeaderClock(lambda: self.now)
         # It has no marks. ``test_key_deadlines.py`` uses a real one.
-        timekeeper = SimpleNamespace(is_current=True, time=lambda: ClusterTime(10**9))
+        timekeeper = SimpleNamespace(
+            is_current=True, wanted_upto=0, time=lambda: ClusterTime(10**9)
+        )
         self.timers = KeyTimers(self.store, self.clock, timekeeper, self.expire)
         self.held: list[Done[Result]] | None = None
         self.store.listeners[TtlChange] = self.timers.changed

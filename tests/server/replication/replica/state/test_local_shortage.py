@@ -31,7 +31,7 @@ def with_history(voters: int = 3) -> SimulatedCluster:
     leader = cluster.led_by(0)
     for number in range(20):
         cluster.submit(leader, KvSet(b"config", bytes(REVISION_BYTES), number))
-    cluster.run(1.0)
+    cluster.run(1.2)  # a lone node has saved its time
     for machine in cluster.machines:
         machine.replica.store.engine.reclaim(b"", 0)
     return cluster

@@ -39,6 +39,7 @@ from kvnode.server.api.backup.archive import (
     state_chunks,
     write_container,
 )
+from kvnode.server.api.backup.archive.deadlines import SavedAt
 from kvnode.server.api.backup.archive.scratch import ScratchRows
 from kvnode.server.api.backup.exposure import check_exposure
 from kvnode.server.api.backup.report import (
@@ -211,7 +212,8 @@ class SnapshotRoutes:
             await self._require_readable_store()
             read_view, view, engine = await self._open_view(request, options.consistency)
             with closing(view):
-                saved_at: tuple[int, int] = await wait_for(
+                time = self._replica.cluster_time()
+                clocks: tuple[int, int] = await wait_for(
                     lambda done: self._replica.wall_clock.read(lambda *times: done(times, None))
                 )
                 datacenter = self._settings.datacenter
@@ -219,7 +221,7 @@ class SnapshotRoutes:
                     state_chunks,
                     view,
                     datacenter,
-                    saved_at,
+                    SavedAt(time.proven(clocks[0]), clocks[1]),
                     secrets=secrets,
                     protections=self._protections(),
                 )
