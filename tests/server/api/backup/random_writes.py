@@ -98,6 +98,8 @@ class RandomWrites:
             "PUT /batch": lambda: ("", [self._batch_item() | self._some(TTL=self._duration())]),
             "PUT /plan": lambda: ("", {"Writes": [self._batch_item()]}),
             "PUT /applied/{prefix}": lambda: ("", {self._text(): rng.randrange(3)}),
+            "PUT /v1/sensitive/{name}": lambda: (self._key(), b""),
+            "DELETE /v1/sensitive/{name}": lambda: (self._key(), b""),
             "PUT /v1/catalog/register": lambda: ("", self._registration()),
             "PUT /v1/catalog/deregister": lambda: (
                 "",
@@ -408,6 +410,8 @@ async def dump(send_request: SendRequest) -> dict[str, Any]:
     for number, pair in enumerate(await listed("/v1/kv/?recurse")):
         pair.pop("TTLIndex", None)  # a restore starts the TTL again
         found[f"key {number}"] = pair
+    for name in await listed("/v1/sensitive"):
+        found[f"mark {name}"] = {}
     for session in await listed("/v1/session/list"):
         found[f"session {session['ID']}"] = session
     for query in await listed("/v1/query"):
