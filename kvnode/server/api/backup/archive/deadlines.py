@@ -23,26 +23,18 @@ class ArchivedDeadline(NamedTuple):
     left_ns: int
     deadline_us: int
     """The Unix time, or 0 if it was not confirmed."""
-    count: int
+    deadline_count: int
     """The deadline on the count of time of the saved cluster, or 0."""
 
 
-class SavedAt(NamedTuple):
-    """The moment of a backup."""
-
-    time: ClusterTime = ClusterTime()
-    latest: int = 0
-    """A Unix time in microseconds that had not passed, or 0 if too few clocks were read."""
-
-
-def ttl_fields(ttl: KeyTtl, saved: SavedAt) -> Fields:
-    """Return the fields that only kvnode writes for a key with a TTL."""
-    left_ns = min(max(0, saved.time.deadline(ttl) - saved.time.now) * 1000, ttl.ttl_ns)
+def ttl_fields(ttl: KeyTtl, time: ClusterTime) -> Fields:
+    """Return the fields that only kvnode writes for a key with a TTL. ``time.epoch`` must be up to date."""
+    left_ns = min(max(0, time.deadline(ttl) - time.now) * 1000, ttl.ttl_ns)
     fields: Fields = {b"TTL": ttl.ttl_ns, b"TTLLeft": left_ns}
-    if saved.latest:
-        fields[b"ExpiresAt"] = saved.latest + left_ns // 1000
-    elif saved.time.now:
-        fields[b"TTLCount"] = saved.time.now + left_ns // 1000
+    if time.now or time.epoch:
+        fields[b"ExpiresAt" if time.epoch else b"TTLCount"] = (
+            time.epoch + time.now + left_ns // 1000
+        )
     return fields
 
 

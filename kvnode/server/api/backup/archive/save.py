@@ -7,7 +7,7 @@ from kvnode.server.api.backup.archive.acls import acl_records
 from kvnode.server.api.backup.archive.applied import applied_fields
 from kvnode.server.api.backup.archive.catalog import catalog_records
 from kvnode.server.api.backup.archive.client_limits import client_limit_fields
-from kvnode.server.api.backup.archive.deadlines import SavedAt, ttl_fields
+from kvnode.server.api.backup.archive.deadlines import ttl_fields
 from kvnode.server.api.backup.archive.protections import protection_fields
 from kvnode.server.api.backup.archive.quotas import quota_fields
 from kvnode.server.api.backup.archive.sensitive import mark_fields
@@ -23,6 +23,7 @@ from kvnode.server.api.backup.archive.state import (
     write_record,
 )
 from kvnode.server.core.catalog.prepared_queries import find_all, is_alive
+from kvnode.server.core.store.cluster_time import ClusterTime
 from kvnode.server.core.store.commands.protections import Protections
 from kvnode.server.core.store.encoding.records import (
     DELAYS,
@@ -49,7 +50,7 @@ CHUNK_BYTES: Final = 256 << 10
 def state_chunks(
     view: View,
     datacenter: str = "dc1",
-    saved: SavedAt | None = None,
+    time: ClusterTime | None = None,
     *,
     secrets: bool = True,
     protections: Protections | None = None,
@@ -62,13 +63,13 @@ def state_chunks(
     Args:
         view: The content. The caller closes it.
         datacenter: The name of the datacenter, which Consul stores with every node.
-        saved: Tells how much is left of each key's TTL. By default, no time has passed.
+        time: Tells how much is left of each key's TTL. By default, no time has passed.
         secrets: Include the secrets of tokens, and not only their hashes.
         protections: Those of the cluster.
     """
     parts = [pack({b"LastIndex": view.meta.data_index, **_header(view, protections)})]
     size = len(parts[0])
-    for record in _records(view, datacenter, saved or SavedAt(), secrets=secrets):
+    for record in _records(view, datacenter, time or ClusterTime(), secrets=secrets):
         parts.append(record)
         size += len(record)
         if size >= CHUNK_BYTES:
@@ -88,7 +89,7 @@ def _header(view: View, protections: Protections | None) -> Fields:
     return {EXTRA: fields} if fields else {}
 
 
-def _records(view: View, datacenter: str, saved: SavedAt, *, secrets: bool) -> Iterator[bytes]:
+def _records(view: View, datacenter: str, time: ClusterTime, *, secrets: bool) -> Iterator[bytes]:
     """Yield the records in Consul's order."""
     yield from catalog_records(view, datacenter)
     for raw, record in view.rows(SESSIONS):
@@ -97,7 +98,7 @@ def _records(view: View, datacenter: str, saved: SavedAt, *, secrets: bool) -> I
         fields = _fields(decode_key(raw, record))
         if ttl := ttl_of(record):
             row = find(view.get, TTLS + raw[1:], decode_ttl)
-            fields[EXTRA] = ttl_fields(row or KeyTtl(*ttl), saved)
+            fields[EXTRA] = ttl_fields(row or KeyTtl(*ttl), time)
         yield write_record(KV, fields)
     trees = {raw[1:]: decode_tombstone(raw, record) for raw, record in view.rows(TREE_TOMBSTONES)}
     for raw, record in view.rows(TOMBSTONES):

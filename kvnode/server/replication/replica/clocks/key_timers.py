@@ -63,11 +63,6 @@ class KeyTimers:
         self._scanned_for: int | None = None
         """The ``ClusterTime.resumed`` at the start of the last scan."""
 
-    @property
-    def count(self) -> int:
-        """The number of keys with a running timer."""
-        return len(self._deadlines)
-
     def stop(self) -> None:
         """Clear all deadlines. The next ``run`` starts a timer for every key."""
         self._deadlines.clear()
@@ -137,16 +132,11 @@ class KeyTimers:
 
     def _expire(self, keys: tuple[Timed, ...]) -> None:
         def done(succeeded: bool) -> None:
-            if not succeeded:
-                self.failed(keys)
+            for key, since in () if succeeded else keys:
+                if self._since.get(key) == since:
+                    self._deadlines.retry(key, self._clock.now + RETRY_S)
 
         self._propose(KvExpire(keys), self._clock.in_this_term(done, self))
-
-    def failed(self, keys: tuple[Timed, ...]) -> None:
-        """Schedule a retry for keys whose proposed expiry may have failed."""
-        for key, since in keys:
-            if self._since.get(key) == since:
-                self._deadlines.retry(key, self._clock.now + RETRY_S)
 
     def _store_deadlines(self, upto: int) -> None:
         keys: list[bytes] = []

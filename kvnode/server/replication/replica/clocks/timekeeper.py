@@ -50,15 +50,15 @@ class Timekeeper:
 
     def stop(self) -> None:
         """Forget the count, which another leader may continue."""
-        self.due_in_s, self.wanted_upto = math.inf, 0
+        self.due_in_s, self.wanted_upto, self._changed_at = math.inf, 0, 0
         self._time: ClusterTime | None = None
         """The result of the last round, which the log may not have yet."""
         self._logged = ClusterTime()
         self._offset = 0
         """The count minus the time for which the leader has run."""
-        self._is_reading = self._is_logging = self._has_changes = self._is_doubted = False
+        self._is_reading = self._is_logging = self._is_doubted = False
         self._began_at = self._node.scheduler.time()
-        self._read_at = self._saved_at = -math.inf
+        self._read_at = self._save_at = -math.inf
 
     begin = stop
 
@@ -90,41 +90,32 @@ class Timekeeper:
             self._offset = self._time.now - self._ran()
             # Otherwise a series of short terms would never date a write.
             self.wanted_upto = max(self.wanted_upto, store.meta.kv_index)
-        pause_s = min(self._pause_s(self._time), max(DUE_S, self._keep_s() / 100), INTERVAL_S)
+        pause_s = min(self._pause_s(self._time, has_changes=True), INTERVAL_S)
         if not self._is_reading and (now >= self._read_at + pause_s or not self.is_current):
             self._is_reading = True
-            changed_at = max(store.meta.kv_index, read_acl_index(store.engine.get))
-            self._has_changes = changed_at > self._logged.marked_upto
-            count = self._ran() + self._offset
-            self._wall_clock.read(
-                partial(self._end_round, self._clock.term, now, store.data_index, count)
-            )
-        if self.is_current:
-            self._log(self._time)
-            self._save(now)
+            self._changed_at = max(store.meta.kv_index, read_acl_index(store.engine.get))
+            start = self._clock.term, now, store.data_index, self._ran() + self._offset
+            self._wall_clock.read(partial(self._end_round, start))
+        if self.is_current and not self._is_logging and store.level() >= Feature.CLUSTER_TIME.level:
+            self._log(self._time, self._logged)
+        if now >= self._save_at and self._wall_clock.is_alone and not store.is_new:
+            # A lone node saves its time often after a start, so that short runs add up.
+            longest_s = 5.0 if self.due_in_s < math.inf else IN_USE_S
+            self._save_at = now + min(max(1.0, (now - self._began_at) / 10), longest_s)
+            self._node.identity.save_running_time(msgpack.packb(self.time()))
 
-    def _keep_s(self) -> float:
-        return self._node.settings.history_keep_s or math.inf
-
-    def _pause_s(self, last: ClusterTime) -> float:
+    def _pause_s(self, last: ClusterTime, *, has_changes: bool) -> float:
         """Return how long the next mark can wait after ``last``."""
         if self.wanted_upto > last.marked_upto:
             return PROMPT_S
-        if self.due_in_s < math.inf:
-            # Without clocks that agree, an election loses the time since the last mark.
-            return DUE_S if self.due_in_s < IN_USE_S or self._is_doubted else IN_USE_S
-        return min(max(DUE_S, self._keep_s() / 100), IN_USE_S) if self._has_changes else IDLE_S
+        # Without clocks that agree, an election loses the time since the last mark.
+        if self.due_in_s < (math.inf if self._is_doubted else IN_USE_S):
+            return DUE_S
+        in_use_s = min(max(DUE_S, (self._node.settings.history_keep_s or math.inf) / 100), IN_USE_S)
+        return in_use_s if has_changes or self.due_in_s < math.inf else IDLE_S
 
-    def _end_round(
-        self,
-        term: int | None,
-        started_at: float,
-        index: int,
-        count: int,
-        earliest: int,
-        latest: int,
-    ) -> None:
-        before = self._time
+    def _end_round(self, start: tuple[object, float, int, int], earliest: int, latest: int) -> None:
+        before, (term, started_at, index, count) = self._time, start
         if term != self._clock.term or before is None:
             return
         time = before._replace(now=count).proven(earliest)
@@ -151,45 +142,22 @@ class Timekeeper:
         self._offset = max(self._offset, time.now - self._ran())
         self._read_at, self._is_reading = started_at, False
 
-    def _log(self, time: ClusterTime) -> None:
-        logged = self._logged
-        if (
-            time is logged
-            or self._is_logging
-            or self._node.store.level() < Feature.CLUSTER_TIME.level
-        ):
-            return
-        if (pause_s := self._pause_s(logged)) > DUE_S and time.now < logged.now + pause_s * SECOND:
+    def _log(self, time: ClusterTime, logged: ClusterTime) -> None:
+        pause_s = self._pause_s(logged, has_changes=self._changed_at > logged.marked_upto)
+        if time is logged or (pause_s > DUE_S and time.now < logged.now + pause_s * SECOND):
             return
 
         def done(succeeded: bool) -> None:
-            self._is_logging = False
-            if succeeded:
-                self._logged, self._has_changes = time, False
+            self._is_logging, self._logged = False, time if succeeded else logged
 
         self._is_logging = True
         after = logged.marked_upto if set(logged.marks[-1:]) <= set(time.marks) else logged.settled
         marks = tuple(mark for mark in time.marks if mark[0] > after)
-        command = MarkTime(
-            time._replace(marks=marks, uptime=() if logged.marks else time.uptime), after
-        )
-        self._propose(command, self._clock.in_this_term(done))
-
-    def _save(self, now: float) -> None:
-        """On a lone node, keep the time in a file. It is saved often after a start, so short runs add up."""
-        pause_s = min(
-            max(1.0, (now - self._began_at) / 10), 5.0 if self.due_in_s < math.inf else IN_USE_S
-        )
-        if (
-            now >= self._saved_at + pause_s
-            and self._wall_clock.is_alone
-            and not self._node.store.is_new
-        ):
-            self._saved_at = now
-            self._node.identity.save_running_time(msgpack.packb(self.time()))
+        news = time._replace(marks=marks, uptime=() if logged.marks else time.uptime)
+        self._propose(MarkTime(news, after), self._clock.in_this_term(done))
 
     def _with_saved(self, time: ClusterTime) -> ClusterTime:
-        """Continue from that file, unless the log is ahead of it or has lost entries that it dates."""
+        """Continue from a lone node's file, unless the log is ahead of it or lacks entries that it dates."""
         with suppress(ValueError, TypeError):
             fields = msgpack.unpackb(self._node.identity.running_time, use_list=False)
             if len(fields) == len(ClusterTime._fields):

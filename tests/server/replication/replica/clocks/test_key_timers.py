@@ -100,14 +100,14 @@ def test_rewriting_a_key_restarts_its_ttl(leader: Leader) -> None:
     leader.apply(put(b"a", 2))
     leader.run(3)
     assert len(leader.gone) == 1
-    assert leader.timers.count == 0
+    assert not leader.timers._since
 
 
 @pytest.mark.parametrize("end", [KvSet(b"a", b"v"), KvDelete(b"a")], ids=repr)
 def test_removing_the_ttl_or_the_key_cancels_the_timer(leader: Leader, end: Command) -> None:
     leader.apply(put(b"a", 10))
     leader.apply(end)
-    assert leader.timers.count == 0
+    assert not leader.timers._since
     leader.run(20)
     assert leader.gone == []
 
@@ -136,12 +136,12 @@ def test_failed_expiry_is_retried(leader: Leader) -> None:
 
 def test_failed_expiry_is_not_retried_for_a_rewritten_key(leader: Leader) -> None:
     leader.apply(put(b"a", 2))
-    leader.timers.failed(((b"a", 99),))
-    leader.run(1)
+    leader.held = []
+    leader.run(3)
     leader.apply(put(b"a", 10))
-    leader.timers.failed(((b"a", 1),))
+    leader.held[0](None, NoLeader(""))
     leader.run(9)
-    assert leader.gone == []
+    assert len(leader.gone) == 1
 
 
 def test_new_leader_restarts_the_ttls_that_have_no_mark(leader: Leader) -> None:

@@ -39,7 +39,6 @@ from kvnode.server.api.backup.archive import (
     state_chunks,
     write_container,
 )
-from kvnode.server.api.backup.archive.deadlines import SavedAt
 from kvnode.server.api.backup.archive.scratch import ScratchRows
 from kvnode.server.api.backup.exposure import check_exposure
 from kvnode.server.api.backup.report import (
@@ -70,6 +69,7 @@ from kvnode.server.api.http.router import Group, Route, declare
 from kvnode.server.api.http.runner import read_head
 from kvnode.server.api.http.unimplemented_options import SELECTORS
 from kvnode.server.core.acl.filtered_store import require_permissions
+from kvnode.server.core.store.cluster_time import ClusterTime
 from kvnode.server.core.store.commands.protections import Protections, read_protections
 from kvnode.server.core.store.engine import Engine
 from kvnode.server.core.store.migration import NOT_MIGRATING, migration_index
@@ -212,16 +212,13 @@ class SnapshotRoutes:
             await self._require_readable_store()
             read_view, view, engine = await self._open_view(request, options.consistency)
             with closing(view):
-                time = self._replica.cluster_time()
-                clocks: tuple[int, int] = await wait_for(
-                    lambda done: self._replica.wall_clock.read(lambda *times: done(times, None))
-                )
+                time = await self._time()
                 datacenter = self._settings.datacenter
                 encode = partial(
                     state_chunks,
                     view,
                     datacenter,
-                    SavedAt(time.proven(clocks[0]), clocks[1]),
+                    time,
                     secrets=secrets,
                     protections=self._protections(),
                 )
@@ -321,6 +318,15 @@ class SnapshotRoutes:
             if self._replica.store.engine is engine:
                 raise
             raise NotNow(_REPLACED) from error
+
+    async def _time(self) -> ClusterTime:
+        """Return the time of a backup. Readings that follow its view cannot be too early."""
+        time, clock = self._replica.cluster_time(), self._replica.wall_clock
+        read: tuple[int, int] = await wait_for(
+            lambda done: clock.read(lambda *both: done(both, None))
+        )
+        time = time.proven(read[0])
+        return time._replace(epoch=max(0, read[1] - time.now))
 
     def _meta(self, index: int, size: int) -> ArchiveMeta:
         status = self._replica.status()
