@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from kvnode.client.network.requester import Requester
@@ -30,13 +31,14 @@ async def read_tree(
         return pairs
     reply = await _read_page(requester, prefix, changed_since=min(indexes))
     if next_after(reply) is None:
-        known = {pair.key: pair for pair in pairs}
+        known = {(pair.key, pair.modify_index): pair for pair in pairs}
         with expecting("pairs", reply.body, is_shown=False):
             items = json.loads(reply.items)
-            # An unchanged key can be unknown if an ACL has changed, or a backup was restored.
-            if all("Value" in item or item["Key"] in known for item in items):
+            # An older entry can be unknown if an ACL has changed, or a backup was restored.
+            with suppress(KeyError):
                 return [
-                    parse_pair(item) if "Value" in item else known[item["Key"]] for item in items
+                    parse_pair(item) if "Value" in item else known[item["Key"], item["ModifyIndex"]]
+                    for item in items
                 ]
     try:
         as_of = number_in(reply.headers, "X-Consul-Index")

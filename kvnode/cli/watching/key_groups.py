@@ -1,13 +1,12 @@
 """Follows many single keys over few connections, by listing their folders."""
 
 import json
-import os.path
 import time
 from collections import deque
 from collections.abc import Collection, Iterable
 from typing import Final
 
-from kvnode.cli.watching.together import Pairs, changed_pairs
+from kvnode.cli.watching.together import Pairs, changed_pairs, shared_prefix
 from kvnode.client import KvnodeClient
 from kvnode.client.origin import number_in
 from kvnode.client.results import KVPair, parse_pairs
@@ -36,11 +35,6 @@ def group_keys(keys: Collection[str]) -> list[frozenset[str]]:
     for key, folder in folders.items():
         groups.setdefault(folder[:depth], []).append(key)
     return [frozenset(group) for group in groups.values()]
-
-
-def shared_prefix(keys: Iterable[str]) -> str:
-    """Return the longest literal prefix of all the keys."""
-    return os.path.commonprefix(list(keys))  # noqa: RUF071 - keys are not paths
 
 
 class Listing:

@@ -12,12 +12,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from kvnode.cli.output import print_message
-from kvnode.cli.watching.key_groups import (
-    GROUPS_MAX,
-    Listing,
-    group_keys,
-    shared_prefix,
-)
+from kvnode.cli.watching.key_groups import GROUPS_MAX, Listing, group_keys
 from kvnode.cli.watching.prefixes import narrow_to_folder, relative_items, resolve_prefix
 from kvnode.cli.watching.together import (
     ATTEMPTS_MAX,
@@ -27,6 +22,7 @@ from kvnode.cli.watching.together import (
     WatchTarget,
     changed_pairs,
     read_together,
+    shared_prefix,
 )
 from kvnode.client import KvnodeClient
 from kvnode.client.catalog_results import parse_instances

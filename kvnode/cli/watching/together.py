@@ -1,11 +1,13 @@
 """Reads several keys and prefixes as they were at one moment, from kvnode or Consul, without the history.
 
 The targets that change are read in one transaction. The others were read before it, and are checked after it,
-so they had the same state in between. A busy key therefore needs no pause.
+so they had the same state in between. A busy key therefore needs no pause. If the writes are spread over
+many targets, the transaction reads all of them, by their shared prefixes.
 """
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
+import os.path
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import batched
@@ -24,6 +26,8 @@ Pairs = Mapping[str, KVPair | None]
 _OPERATIONS_MAX: Final = 64
 """Consul's limit for a transaction."""
 ATTEMPTS_MAX: Final = 20
+_NARROW_ATTEMPTS: Final = 2
+"""These attempts read no shared prefixes, which may have many unrelated keys."""
 TOO_BUSY: Final = "the keys change too often to be read consistently"
 
 
@@ -67,15 +71,19 @@ async def read_together(kv: KvnodeClient, earlier: States, mode: Consistency = "
     """Return the states that some targets had at one moment, given an earlier state of each.
 
     Raises:
-        NotNow: More targets keep changing than one transaction can read.
+        NotNow: The targets that keep changing are too large for a transaction, or may not be listed.
     """
     states = dict(earlier)
     if len(states) < 2:
         return states
     # A check cannot show that a missing key was missing all the time, so the transaction reads it too.
     busy = [t for t, state in states.items() if not state.results or (t.is_prefix and not state.at)]
-    for _ in range(ATTEMPTS_MAX):
-        inner = await _read_atomically(kv, {t: states[t] for t in busy[:_OPERATIONS_MAX]}, mode)
+    for attempt in range(ATTEMPTS_MAX):
+        choices = [list(states)] if attempt == _NARROW_ATTEMPTS else []
+        choices += [busy] if attempt >= _NARROW_ATTEMPTS and len(busy) > _OPERATIONS_MAX else []
+        for targets in (*choices, busy[:_OPERATIONS_MAX], busy[:1]):
+            if inner := await _read_atomically(kv, {t: states[t] for t in targets}, mode):
+                break
         others = {target: state for target, state in states.items() if target not in inner}
         states |= inner
         changed = await _changed(kv, others, mode)
@@ -87,7 +95,7 @@ async def read_together(kv: KvnodeClient, earlier: States, mode: Consistency = "
 
 
 async def _read_atomically(kv: KvnodeClient, earlier: States, mode: Consistency) -> States:
-    """Read targets in one transaction, or only the first one if that is rejected, as for its size."""
+    """Read targets in one transaction, or none if that is rejected, as for its size."""
     if len(earlier) > 1:
         with suppress(BadRequest, UnicodeEncodeError):
             try:
@@ -96,26 +104,62 @@ async def _read_atomically(kv: KvnodeClient, earlier: States, mode: Consistency)
                 if not await kv.requester.is_consul():
                     raise
                 found = await _get(kv, earlier, "get-tree", mode)  # an old one lacks that verb
-            states = {t: State.of([p for p in found if _has(t, p.key)]) for t in earlier}
+            states = {target: State.of(_pairs_of(target, found)) for target in earlier}
             for target, state in states.items():
                 # Consul omits what the token may no longer read, but denies a plain read.
                 if earlier[target].results and not state.results:
                     await target.fetch(kv, None, 0, mode)
             return states
-    return {target: await target.fetch(kv, None, 0, mode) for target in list(earlier)[:1]}
+        return {}
+    return {target: await target.fetch(kv, None, 0, mode) for target in earlier}
+
+
+def shared_prefix(keys: Iterable[str]) -> str:
+    """Return the longest literal prefix of all the keys."""
+    return os.path.commonprefix(list(keys))  # noqa: RUF071 - keys are not paths
+
+
+def _covering(targets: Collection[WatchTarget]) -> Collection[WatchTarget]:
+    """Return few enough keys and prefixes for one transaction, which include the targets."""
+    if len(targets) <= _OPERATIONS_MAX:
+        return targets
+    groups, pending = [], [list(targets)]
+    while (
+        pending
+    ):  # the shortest prefix is split first, at the first character in which its names differ
+        group = pending.pop()
+        length = len(shared_prefix(target.name for target in group)) + 1
+        parts: dict[str, list[WatchTarget]] = {}
+        for target in group:
+            parts.setdefault(target.name[:length], []).append(target)
+        if 1 < len(parts) <= _OPERATIONS_MAX - len(groups) - len(pending):
+            pending = sorted([*pending, *parts.values()], key=_looseness)
+        else:
+            groups.append(group)
+    return [
+        WatchTarget(shared_prefix(t.name for t in group), len(group) > 1 or group[0].is_prefix)
+        for group in groups
+    ]
+
+
+def _looseness(group: Sequence[WatchTarget]) -> int:
+    return -len(shared_prefix(target.name for target in group))
 
 
 async def _get(
-    kv: KvnodeClient, targets: Iterable[WatchTarget], key_verb: str, mode: Consistency
-) -> list[KVPair]:
-    operations = [{"Verb": "get-tree" if t.is_prefix else key_verb, "Key": t.name} for t in targets]
+    kv: KvnodeClient, targets: Collection[WatchTarget], key_verb: str, mode: Consistency
+) -> dict[str, KVPair]:
+    operations = [
+        {"Verb": "get-tree" if t.is_prefix else key_verb, "Key": t.name} for t in _covering(targets)
+    ]
     results = parse_results((await _transact(kv, operations, mode)).body)
-    found = {pair.key: pair for pair in results if pair.modify_index}
-    return [found[key] for key in sorted(found)]
+    return {pair.key: pair for pair in results if pair.modify_index}
 
 
-def _has(target: WatchTarget, key: str) -> bool:
-    return key.startswith(target.name) if target.is_prefix else key == target.name
+def _pairs_of(target: WatchTarget, found: Mapping[str, KVPair]) -> list[KVPair]:
+    if target.is_prefix:
+        return [found[key] for key in sorted(k for k in found if k.startswith(target.name))]
+    return [found[target.name]] if target.name in found else []
 
 
 async def _changed(kv: KvnodeClient, states: States, mode: Consistency) -> States:

@@ -104,7 +104,7 @@ WITH_TTL: Final = Parameter(
 )
 CHANGED_SINCE: Final = Number(
     "changed_since",
-    "With recurse and limit: an entry whose ModifyIndex is at most this may have only its Key.",
+    "With recurse and limit: an entry whose ModifyIndex is at most this may have only that and its Key.",
     selects=False,
 )
 READS: Final = (NAMES, SEPARATOR, HISTORY, AS_OF, PARTIAL, CHANGED_SINCE, *_PAGING, WITH_TTL)

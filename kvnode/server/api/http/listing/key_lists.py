@@ -42,7 +42,7 @@ class KeyListQuery(NamedTuple):
     counted: bool = False
     """Whether to return only the number of names on the page."""
     changed_since: int = 0
-    """On a page, the entries up to this index are abbreviated to their keys."""
+    """On a page, the entries up to this index are abbreviated to their keys and indexes."""
 
     def data_version(self, store: ReadableStore) -> DataVersion:
         """Return the version of the list. A page reports the index of the table, so any write changes it."""
@@ -78,10 +78,11 @@ class KeyListQuery(NamedTuple):
         return _timed_entry if self.ttl else _entry
 
     def _abbreviated(self, raw: bytes, record: bytes) -> bytes:
-        is_old = decode_key(raw, record, with_value=False).modify_index <= self.changed_since
+        index = decode_key(raw, record, with_value=False).modify_index
+        is_old = index <= self.changed_since
         # JSON cannot tell apart the names that are not valid UTF-8.
         if is_old and (raw.isascii() or "\ufffd" not in raw[1:].decode(errors="replace")):
-            return b'{"Key":%b}' % json_string(raw[1:])
+            return b'{"Key":%b,"ModifyIndex":%d}' % (json_string(raw[1:]), index)
         return self.encoder()(raw, record)
 
     def _walk_page(self, view: View, body: Body, page: PageRequest) -> Steps[int]:
