@@ -1,6 +1,7 @@
 """Finds erased values inside other values, such as a password in a URL. It holds hashes, not the values."""
 
 import json
+import re
 from hashlib import blake2b
 from typing import Final
 from urllib.parse import quote_from_bytes
@@ -13,6 +14,8 @@ _COMMON: Final = frozenset(
     b"enable enabled disable disabled default warning production staging development "
     b"localhost 127.0.0.1 0.0.0.0".split()
 )
+_ESCAPE: Final = re.compile(rb"(%[0-9A-Fa-f]{2}|\\[nrt]|\\u[0-9A-Fa-f]{4})\Z")
+"""An escaped separator of a URL or JSON, whose last character is not part of the next word."""
 _ENCODED_BYTES_MAX: Final = 1024
 _FEW_HEADS: Final = 16
 """Up to this many, searching for each head is faster than looking up the words of a record."""
@@ -54,7 +57,7 @@ class ContainedValues:
         )
 
     def are_in(self, text: bytes) -> Steps[bool]:
-        """Whether a text contains one of the values. Part of a longer number does not count."""
+        """Whether a text contains one of the values. Part of a longer number or word does not count."""
         lengths = self._lengths
         for start in range(0, len(text), _STEP_BYTES):
             positions = range(start, min(start + _STEP_BYTES, len(text)))
@@ -70,8 +73,14 @@ class ContainedValues:
         if (end - start, text[end - _HEAD_BYTES : end]) not in self._tails:
             return False
         found = text[start:end]
-        is_continued = text[start - 1 : start].isdigit() or text[end : end + 1].isdigit()
-        return not (is_continued and found.isdigit()) and _digest(found) in self._digests
+        before, after = text[start - 1 : start], text[end : end + 1]
+        if _ESCAPE.search(text[max(0, start - 6) : start]):
+            before = b""
+        if found.isdigit() and (before.isdigit() or after.isdigit()):
+            return False
+        if found.isalpha() and (before.isalnum() or after.isalnum()):
+            return False
+        return _digest(found) in self._digests
 
 
 def _words(data: bytes) -> memoryview:
