@@ -41,7 +41,11 @@ from kvnode.server.core.store.encoding.catalog import (
     decode_node,
     decode_service,
 )
-from kvnode.server.core.store.encoding.history import decode_change_key, decode_revision_key
+from kvnode.server.core.store.encoding.history import (
+    decode_change_key,
+    decode_revision_key,
+    revisions_of_length,
+)
 from kvnode.server.core.store.encoding.records import (
     SESSION_ID_CHARACTERS,
     KVPair,
@@ -265,6 +269,23 @@ class _FilteredCatalog(CatalogReader):
         return self._whole.checks_of(node, service_id)
 
 
+def _has_keys_below(view: View, folder: bytes) -> bool:
+    """Whether a folder has a key, now or in the history, whose rows are ordered by the key's length."""
+
+    def first(start: bytes, stop: bytes) -> bytes:
+        return next((row[0] for row in view.each_row(start, stop) if row), b"")
+
+    if first(*key_range(records.KV, folder)):
+        return True
+    length, end = len(folder), key_range(records.REVISIONS, b"")[1]
+    while raw := first(revisions_of_length(length) + folder, end):
+        key = decode_revision_key(raw)[0]
+        if key.startswith(folder):
+            return True
+        length = max(length + 1, len(key))
+    return False
+
+
 class _FilteredView(View):
     """A point-in-time view that contains only the visible rows."""
 
@@ -272,7 +293,17 @@ class _FilteredView(View):
 
     def each_row(self, start: bytes, stop: bytes) -> Iterator[Row | None]:
         """Yield the rows of a range, or None for each hidden row, so that the caller can still pause."""
-        return self._hiding(self.unfiltered().each_row(start, stop))
+        rows = self._hiding(self.unfiltered().each_row(start, stop))
+        if start.startswith(records.SENSITIVE):
+            return (None if row and self._is_denied_name(row[0][1:]) else row for row in rows)
+        return rows
+
+    def _is_denied_name(self, mark: bytes) -> bool:
+        """Whether a rule denies exactly a marked key, and the mark covers no other current or past key."""
+        may_read = partial(self.authorizer.unaudited().allows, "key", Access.READ)
+        if may_read(mark) or not may_read(mark + b"\0"):
+            return False
+        return not _has_keys_below(self.unfiltered(), mark.removesuffix(b"/") + b"/")
 
     def each_candidate(
         self, start: bytes, stop: bytes, is_candidate: Callable[[bytes], bool]

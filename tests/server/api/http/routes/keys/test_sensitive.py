@@ -145,3 +145,15 @@ async def test_marks_are_rejected_while_a_rollback_is_possible(node: HttpNode) -
         assert b"has sensitive marks" in (await older.request("PUT", "/v1/snapshot", marked)).body
         assert (await older.request("PUT", "/v1/snapshot", unmarked)).status == 200
         assert await older.request_json("GET", MARKS) == []
+
+
+async def test_mark_of_a_denied_key_is_listed_only_if_it_covers_other_keys(start: Start) -> None:
+    node = await start(acls=True)
+    token = await token_with(node, 'key_prefix "a/" {policy="write"} key "a/pw" {policy="deny"}')
+    node.replica.apply(SetSensitive(b"a/pw", True), SetSensitive(b"a/own", True))
+    keys = (b"a/pw", b"a/aaaaaaaa", b"a/pwd", b"z/zzzz")
+    node.replica.apply(*[KvSet(key, value) for key in keys for value in (b"1", b"2")])
+    assert (await node.request("GET", MARKS, token=token)).json == ["a/own"]
+    for method in ("PUT", "DELETE"):
+        await node.request(method, "/v1/kv/a/pw/below")
+        assert (await node.request("GET", MARKS, token=token)).json == ["a/own", "a/pw"]
