@@ -10,13 +10,13 @@ from typing import Final, Literal, NamedTuple
 from kvnode.client.exclusions import Exclusions, is_within
 from kvnode.client.results import KVPair
 from kvnode.client.routes import raw_value
+from kvnode.client.run_markers import is_run_marker
 from kvnode.common.sensitive import EVERYTHING, NO_MARKS, Marks
 from kvnode.errors import BadRequest, Conflict, DoubtfulChange
 
 LOCK_FLAGS: Final = 3304740253564472344
 SEMAPHORE_FLAGS: Final = 16210313421097356768
 """The flags with which Consul's clients mark the keys of locks and semaphores."""
-RUN_MARKER: Final = ".last-run"
 
 OnConflict = Literal["fail", "skip", "overwrite"]
 CHANGED_AGAIN: Final = "it was changed again"
@@ -327,11 +327,6 @@ def compare(old: Source, new: Source, *, prune: bool = True) -> Plan:
     )
 
 
-def is_run_marker(key: str) -> bool:
-    """Whether a key records the latest run of ``kvnode lock --once-per``."""
-    return key.rpartition("/")[2] == RUN_MARKER
-
-
 def lock_reason(change: Difference) -> str:
     """Return why a change could give a lock a second holder or outlive its session, or an empty string."""
     _, old, new = change
@@ -340,7 +335,7 @@ def lock_reason(change: Difference) -> str:
     for pair in filter(None, (old, new)):
         # The recipe for semaphores in Consul's documentation sets no flags.
         lists_holders = pair.key.endswith("/.lock") and b'"holders"' in pair.value.lower()
-        if lists_holders or is_run_marker(pair.key) or pair.flags in (LOCK_FLAGS, SEMAPHORE_FLAGS):
+        if lists_holders or is_run_marker(pair) or pair.flags in (LOCK_FLAGS, SEMAPHORE_FLAGS):
             return "it belongs to a lock or semaphore"
     return "a session held it" if new is not None and new.session else ""
 

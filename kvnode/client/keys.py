@@ -27,7 +27,7 @@ from kvnode.client.routes import (
     raw_value,
     require_key,
 )
-from kvnode.client.sensitive import read_marks, write_mark
+from kvnode.client.sensitive import inherit_marks, read_marks, write_mark
 from kvnode.errors import DoubtfulChange, NotNow
 
 if TYPE_CHECKING:  # slow to import
@@ -142,9 +142,13 @@ class Keys:
         Raises:
             Compacted: The index is outside the retained history.
         """
+        from kvnode.client.planning.former_names import restored_marks
+
         then, now = await self.get_as_of(key, index, ttl=True), await self.get(key)
         if then is None:
             return now is None or await self.delete(key, cas=now.modify_index)
+        if marks := await restored_marks(self.requester, [key], key):
+            await inherit_marks(self.requester, marks)
         cas = 0 if now is None else now.modify_index
         return await self.put(key, then.value, flags=then.flags, cas=cas, ttl_s=then.ttl or None)
 
@@ -172,9 +176,14 @@ class Keys:
     async def mark_sensitive(self, name: str) -> bool:
         """Mark a key or a folder, so that commands and the web UI do not display its values.
 
-        Returns False if it had this mark already. Reads still return the values. Requires kvnode.
+        The names from which keys were moved there are marked too. Returns False if it had this mark
+        already. Reads still return the values. Requires kvnode.
         """
-        return await write_mark(self.requester, "PUT", name)
+        from kvnode.client.planning.former_names import mark_former_names
+
+        is_new = await write_mark(self.requester, "PUT", name)
+        await mark_former_names(self.requester, name)
+        return is_new
 
     async def unmark_sensitive(self, name: str) -> bool:
         """Remove a sensitive mark, and return whether it existed. Requires kvnode."""

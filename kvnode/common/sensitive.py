@@ -24,6 +24,14 @@ class Marks:
             at = key.find("/", at + 1)
         return at >= 0
 
+    def over(self, keys: Iterable[str]) -> Marks:
+        """Return the marks that cover one of some keys."""
+        names = set[str]()
+        for key in filter(self.covers, keys):
+            ends = [at for at, character in enumerate(key) if character == "/"]
+            names.update(("", key), (key[: at + slash] for at in ends for slash in (0, 1)))
+        return Marks(self.names & names)
+
     def __or__(self, other: Marks) -> Marks:
         return Marks(self.names | other.names)
 

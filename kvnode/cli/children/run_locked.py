@@ -18,11 +18,10 @@ from kvnode.cli.lock_holders import with_lock_holders
 from kvnode.cli.streams import print_message
 from kvnode.client.client import KvnodeClient
 from kvnode.client.concurrency import runtime
-from kvnode.client.differences import RUN_MARKER
 from kvnode.client.holding import Holding, HoldOptions, Lock, LockBusy, hold_lock
 from kvnode.client.locks import Lease
 from kvnode.client.releasing import CLEAN_UP_S
-from kvnode.client.results import KVPair
+from kvnode.client.run_markers import RUN_MARKER, SEAL, is_live
 from kvnode.common.scheduling.tasks import racing, running
 from kvnode.errors import LockLost, NotNow
 
@@ -31,8 +30,6 @@ UNAVAILABLE: Final = 69
 """``EX_UNAVAILABLE``: the command has not run, and it is unknown whether another process runs it."""
 BUSY: Final = 75
 """``EX_TEMPFAIL``: the command has not run, because another process has, or had, the lock."""
-_SEAL: Final = ", at index "
-"""Precedes a marker's own ``create_index`` in its value."""
 _NOT_STARTED: Final = (126, 127)
 """The codes for a command that cannot be executed. Another host may be able to."""
 GRACE_MIN_S: Final = 0.5
@@ -43,13 +40,6 @@ GIVE_UP_S: Final = 1.0
 """Timeout for destroying a session whose command never ran: the user is waiting for the exit."""
 RELEASE_S: Final = 2 * CLEAN_UP_S
 """Timeout for the release. It is longer than an application's, because nothing retries after the exit."""
-
-
-def _is_copy(marker: KVPair) -> bool:
-    """Whether a marker was copied or imported. A run writes its marker twice, to add the index."""
-    _, is_sealed, index = marker.value.decode(errors="replace").rpartition(_SEAL)
-    is_original = index == str(marker.create_index) and marker.modify_index > marker.create_index
-    return not marker.ttl or (bool(is_sealed) and not is_original)
 
 
 @dataclass(slots=True)
@@ -167,7 +157,7 @@ class LockedRun:
         run = f"on {socket.gethostname()} at {datetime.now().astimezone():%Y-%m-%d %H:%M:%S %Z}"
         while not await self.client.put(key, run, cas=0, ttl_s=self.once_per_s):
             last = await self.client.get(key, ttl=True)
-            if last and not _is_copy(last):
+            if last and is_live(last):
                 when = last.value.decode(errors="replace")
                 raise LockBusy(
                     f"the command was already started {when}; to repeat it, delete {key}"
@@ -176,7 +166,7 @@ class LockedRun:
                 await self.client.delete(key, cas=last.modify_index)
         with suppress(NotNow):  # the marker counts without its index too
             if own := await self.client.get(key):
-                sealed = f"{run}{_SEAL}{own.create_index}"
+                sealed = f"{run}{SEAL}{own.create_index}"
                 await self.client.put(key, sealed, cas=own.modify_index, ttl_s=self.once_per_s)
 
     async def _with_holders(self, message: str) -> str:

@@ -24,7 +24,10 @@ from kvnode.cli.output import (
 )
 from kvnode.cli.watching.key_watcher import exit_on_sigterm
 from kvnode.client import Change, KvnodeClient, KVPair, Purged, Revision
-from kvnode.errors import BadRequest, KvnodeError
+from kvnode.client.concurrency import runtime
+from kvnode.common.net.backoff import Backoff
+from kvnode.common.sensitive import Marks
+from kvnode.errors import BadRequest, KvnodeError, NotNow
 
 _INCOMPLETE = 3
 _REPORTS_MAX = 20
@@ -175,6 +178,7 @@ def changes(
     """
     reported: set[str] = set()
     has_connected = False
+    masking = Masking(show_sensitive=show_sensitive)
 
     def report(error: KvnodeError | None) -> None:
         """Print each distinct error once per outage, and the end of the outage."""
@@ -190,12 +194,31 @@ def changes(
             reported.add(str(error))
             print_message(f"kvnode: {error}; retrying")
 
+    async def read_marks(client: KvnodeClient, change: Change) -> Marks:
+        """Wait for the marks, because a consumer cannot get a needlessly masked event again."""
+        backoff = Backoff(0.2, 5.0)
+        while True:
+            try:
+                marks = await masking.require(client, written_at=change.index)
+            except NotNow as error:
+                report(error)
+                await runtime.sleep(backoff.next())
+            except KvnodeError as error:
+                if output is Output.text:
+                    return await masking.read(client)
+                raise BadRequest(
+                    f"the sensitive marks cannot be read: {error}; pass --show-sensitive to do without them"
+                ) from error
+            else:
+                report(None)
+                return marks
+
     async def follow(client: KvnodeClient) -> None:
-        number, masking = 0, Masking(show_sensitive=show_sensitive)
+        number = 0
         feed = client.changes(prefix, since=since or None, initial=initial, on_status=report)
         async with feed:
             async for change in feed:
-                marks = await masking.read(client, written_at=change.index)
+                marks = await read_marks(client, change)
                 _show(change, output, is_masked=marks.covers(change.key))
                 number += 1
                 if number == count:

@@ -11,11 +11,12 @@ from kvnode.cli.formatting import counted_keys
 from kvnode.cli.keys.masking import Masking, ShowSensitive, shown_document
 from kvnode.cli.keys.moments import call_on_history, moment
 from kvnode.cli.keys.plans import diff_lines, print_changes, print_omissions
-from kvnode.cli.keys.sources import Location, OtherCredentials, read_location
+from kvnode.cli.keys.sources import Location, OtherCredentials, read_location, with_cluster_marks
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, print_message
 from kvnode.cli.progress import progress
 from kvnode.cli.streams import report
 from kvnode.client import compare
+from kvnode.client.run_markers import is_run_marker
 from kvnode.common.sensitive import EVERYTHING, NO_MARKS
 from kvnode.errors import KvnodeError
 
@@ -68,13 +69,20 @@ def diff(
     keys = IdentityFiles(identity)
     try:
         sources = [read_location(cluster, location, other, keys) for location in (first, second)]
+        if bool(first.origin) != bool(second.origin):  # two foreign sources need no cluster
+            at, foreign = (0, first) if first.origin else (1, second)
+            sources[at] = with_cluster_marks(cluster, sources[at], foreign.prefix)
     except KvnodeError as error:
         report(error)
         raise typer.Exit(2) from error
     except typer.Exit as error:  # 1 would mean that the sources differ
         raise typer.Exit(2) from error
     with progress("comparing"):
-        plan = compare(replace(sources[0], prefix=""), sources[1])
+        before, after = (
+            replace(each, pairs={n: p for n, p in each.pairs.items() if not is_run_marker(p)})
+            for each in sources
+        )
+        plan = compare(replace(before, prefix=""), after)
     first_marks, second_marks = (source.marks or EVERYTHING for source in sources)
     print_changes(plan, output, NO_MARKS if show_sensitive else first_marks | second_marks)
     print_omissions(plan, "cannot compare")

@@ -45,6 +45,7 @@ from kvnode.cli.keys.sources import (
     read_archive,
     read_location,
     stream_archive,
+    with_cluster_marks,
 )
 from kvnode.cli.keys.undo_hint import command_line, common_folder, undo_of
 from kvnode.cli.output import (
@@ -59,10 +60,10 @@ from kvnode.cli.progress import progress
 from kvnode.cli.watching.prefixes import narrow_to_folder, relative_items, resolve_prefix
 from kvnode.client import Applied, KvnodeClient, KVPair, Plan, Source
 from kvnode.client.client import Consistency
-from kvnode.client.differences import is_run_marker
 from kvnode.client.planning.planner import plan_overwrite
 from kvnode.client.promoting import check_quotas, save_plan
 from kvnode.client.routes import kv_path
+from kvnode.client.run_markers import is_run_marker
 from kvnode.common.formats import FileFormat, Item, write
 from kvnode.common.formats.consul import Export, dump_pieces
 from kvnode.common.formats.conversion import TREE_FORMATS, export_warnings
@@ -70,7 +71,7 @@ from kvnode.common.formats.names import is_addressable
 from kvnode.common.formats.options import IniDialect, ReadOptions, Variables
 from kvnode.common.formats.trees import combine, list_keys
 from kvnode.common.limits import text_bytes
-from kvnode.common.sensitive import Marks
+from kvnode.common.sensitive import NO_MARKS, Marks
 from kvnode.errors import BadRequest, RemoteProtocolError
 
 Prune = Annotated[
@@ -158,7 +159,7 @@ def export(
         else:
             folder = narrow_to_folder(literal, earlier)
             pairs = [p for p in earlier if p.key.startswith(folder)]
-        items = [item for item in relative_items(folder, pairs) if not is_run_marker(item.key)]
+        items = relative_items(folder, pairs)
         if not items:
             fail(f"no keys under {prefix!r}")
         name = prefix.strip("/").rpartition("/")[2]
@@ -191,7 +192,7 @@ def _export_pairs(prefix: str, pairs: Iterable[KVPair]) -> None:
 
     def items() -> Iterator[Item]:
         for pair in pairs:
-            if is_run_marker(pair.key):
+            if is_run_marker(pair):
                 continue
             name = pair.key.encode(errors="surrogateescape").decode(errors="replace")
             counts["inside" if pair.key.startswith(f"{prefix}/") else "outside"] += 1
@@ -348,6 +349,8 @@ def import_(
         if whole_store and (prefix or not prune):
             fail("--all requires --prune, and cannot be combined with a prefix", code=2)
         keys = ttl_keys.apply(read_location(cluster, location, other, IdentityFiles(identity)))
+        if location.origin and prefix != location.prefix:
+            keys = with_cluster_marks(cluster, keys, location.prefix)
         origin = location.origin if has_full_names(keys) and not location.prefix else ""
         if whole_store:
             keys = _whole_store(keys)
@@ -423,12 +426,16 @@ class Import:
         _check_names(prefix + name for name in names)
         _check_sizes(cluster, {prefix + item.key: len(item.value) for item in items})
         has_ttls = any(item.ttl for item in items)
-        if self.prune or self.out or self.exclude or self.check or has_ttls:
+        marks: Marks | None = NO_MARKS
+        if origin and prefix and not self.writes_all:  # the export's keys get new names
+            marks = with_cluster_marks(cluster, Source.of(items), "").marks
+        is_marked = marks is None or bool(marks.names)
+        if self.prune or self.out or self.exclude or self.check or has_ttls or is_marked:
             # Without a prefix, the keys' own folder saves reading the whole store.
             folder = "" if prefix or self.exclude else common_folder(names)
             lists = {f"{name}/".removeprefix(folder)[:-1] for name in lists}
             keys = self.ttl_keys.apply(file_source(items, folder))
-            keys = replace(keys, lists=lists, has_ttls=has_ttls or not origin)
+            keys = replace(keys, lists=lists, has_ttls=has_ttls or not origin, marks=marks)
             self.run(
                 _with_export_doubt(self.plan(keys, prefix + folder), origin, set(names), prefix)
             )

@@ -6,6 +6,8 @@ import typer
 
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import Output, OutputOption, emit_json, emit_lines, finish, finish_effect
+from kvnode.client.planning.former_names import mark_former_names
+from kvnode.client.sensitive import write_mark
 from kvnode.common.sensitive import Marks
 
 app = typer.Typer(
@@ -18,7 +20,7 @@ _Name = Annotated[str, typer.Argument(help="A key or a folder, such as app/secre
 
 @app.command("add")
 def add(cluster: ClusterAccess, name: _Name, output: OutputOption = Output.text) -> None:
-    """Mark a key or a folder, which need not exist yet. Copies inherit the mark.
+    """Mark a key or a folder, which need not exist yet. Copies and former names inherit the mark.
 
     kv get, exports and the API still return the values.
 
@@ -26,8 +28,13 @@ def add(cluster: ClusterAccess, name: _Name, output: OutputOption = Output.text)
     """
     if "*" in name and not cluster.call(lambda kv: kv.keys(name, separator="/")):
         finish(output, "", f"{name} matches no key; a mark names a key or a folder, not a pattern")
-    is_new = cluster.call(lambda kv: kv.mark_sensitive(name))
-    finish_effect(output, is_new, f"marked {name} as sensitive", f"{name} is marked", name=name)
+    is_new = cluster.call(lambda kv: write_mark(kv.requester, "PUT", name))
+    former = cluster.call(lambda kv: mark_former_names(kv.requester, name))
+    also = f", also under the former names {', '.join(former)}" if former else ""
+    done = f"marked {name} as sensitive{also}"
+    finish_effect(
+        output, is_new or bool(former), done, f"{name} is marked", name=name, former=former
+    )
 
 
 @app.command("list")

@@ -2,6 +2,7 @@
 
 import re
 import shlex
+from dataclasses import replace
 from datetime import datetime
 from typing import Annotated, Any
 
@@ -30,6 +31,7 @@ from kvnode.cli.output import (
 from kvnode.cli.streams import is_interactive
 from kvnode.client import Difference, KvnodeClient, KVPair, Plan
 from kvnode.client.differences import is_same, lock_reason
+from kvnode.client.planning.former_names import restored_marks
 from kvnode.client.planning.sources import HIDDEN, sees_all
 from kvnode.errors import BadRequest
 
@@ -180,6 +182,8 @@ def rollback(
         warn(f"{key}: {reason}")
     if dry_run:
         plan = Plan(unchanged=1) if is_unchanged else Plan(changes=(Difference(key, now, then),))
+        if marks := cluster.call(lambda kv: restored_marks(kv.requester, [key], key)):
+            plan = replace(plan, marks=marks)
         print_changes(plan, output, cluster.call(lambda kv: values.marks(kv, plan)))
     elif is_unchanged:
         state = "is as it was" if now else "does not exist, and did not"

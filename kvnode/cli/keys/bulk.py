@@ -15,12 +15,12 @@ from kvnode.cli.progress import progress
 from kvnode.cli.streams import is_outcome_unknown
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
-from kvnode.client.differences import is_run_marker
 from kvnode.client.durations import Moment
 from kvnode.client.listing import read_tree
-from kvnode.client.planning.sources import read_past
+from kvnode.client.planning.sources import read_key, read_past
 from kvnode.client.results import parse_boolean, parse_results
 from kvnode.client.routes import Reply, kv_path, make_query
+from kvnode.client.run_markers import has_marker_name, is_run_marker
 from kvnode.client.transactions import Transaction
 from kvnode.client.wording import with_missing_permission
 from kvnode.common.formats import Item
@@ -75,7 +75,11 @@ async def kept_keys(
 
     These are the markers of ``lock --once-per``, and the expiring keys that an export leaves unchanged.
     """
-    kept = {item.key for item in items if is_run_marker(item.key)}
+    kept = {item.key for item in items if is_run_marker(item)}
+    for name in {item.key for item in items if has_marker_name(item.key)} - kept:
+        with suppress(PermissionDenied):  # then the write is denied too
+            old = await read_key(kv.requester, prefix + name)
+            kept.update([name] if old and is_run_marker(old) else ())
     if kept:
         warn(f"skipped {prefix}{min(kept)}: it belongs to a lock")
     if not is_export or await kv.requester.is_consul():

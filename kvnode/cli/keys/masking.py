@@ -33,15 +33,19 @@ class Masking:
 
         Marks that are known to be as new as the index ``written_at`` are not read again.
         """
-        if self._show_sensitive or 0 < written_at <= self._index:
-            return self._marks
         try:
-            answer = await read_marks(kv.requester, self._consistency)
-            self._marks, self._index = answer.value, answer.index
+            return await self.require(kv, written_at=written_at)
         except KvnodeError as error:
             if self._marks is not EVERYTHING:
                 warn(f"all values are masked, because the sensitive marks cannot be read: {error}")
-            self._marks = EVERYTHING
+            self._marks, self._index = EVERYTHING, 0
+        return self._marks
+
+    async def require(self, kv: KvnodeClient, *, written_at: int = 0) -> Marks:
+        """Like ``read``, but raise ``KvnodeError`` if the marks cannot be read."""
+        if not (self._show_sensitive or 0 < written_at <= self._index):
+            answer = await read_marks(kv.requester, self._consistency)
+            self._marks, self._index = answer.value, answer.index
         return self._marks
 
 

@@ -18,11 +18,13 @@ from kvnode.cli.keys.file_items import read_inputs
 from kvnode.cli.keys.moments import call_on_history, parse_moment, read_moment
 from kvnode.cli.output import fail
 from kvnode.cli.progress import progress
-from kvnode.client import ClientTls, KVPair, Source
+from kvnode.client import ClientTls, KvnodeClient, KVPair, Source
+from kvnode.client.sensitive import read_marks
 from kvnode.common.formats import Item
 from kvnode.common.formats.consul import Export, knows_ttls
 from kvnode.common.formats.options import ReadOptions
-from kvnode.errors import BadArchive, PermissionDenied
+from kvnode.common.sensitive import Marks
+from kvnode.errors import BadArchive, BadRequest, PermissionDenied
 from kvnode.server.api.backup.encryption import START_BYTES, is_encrypted
 
 _GZIP: Final = b"\x1f\x8b"
@@ -133,6 +135,21 @@ def read_location(
             fail(f"{problem}; {advice}", code=2)
         warn(f"{problem}{' that can be read' if source.incomplete_prefixes else ''}")
     return source
+
+
+def with_cluster_marks(cluster: ClusterAccess, source: Source, prefix: str) -> Source:
+    """Add the marks that our cluster now has for the names of a foreign source, which begin with a prefix."""
+    if source.marks is None or not has_full_names(source):
+        return source
+
+    async def read(kv: KvnodeClient) -> Marks | None:
+        with suppress(BadRequest):
+            marks = (await read_marks(kv.requester)).value
+            return marks.moved(prefix, "").over(source.pairs)
+        return None
+
+    marks = cluster.call(read)
+    return replace(source, marks=marks and marks | source.marks)
 
 
 def _advice_on_typo(location: Location) -> str:

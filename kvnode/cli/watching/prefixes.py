@@ -3,7 +3,7 @@
 ``shop`` means the folder ``shop/`` if that exists. Otherwise it is a partial name, such as ``app/DB_`` or
 ``up/web`` for ``up/web1/``. Of the folders, a partial name selects only those that add a number, so ``shop``
 never selects ``shop-prod/`` or ``shopping/``. Folder markers, the empty keys that web UIs create, are
-omitted.
+omitted, and so are the markers of ``lock --once-per``.
 """
 
 from collections.abc import Sequence
@@ -12,6 +12,7 @@ from kvnode.cli.keys.missing_slash import is_in_other_folder
 from kvnode.cli.streams import print_message
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
+from kvnode.client.run_markers import is_run_marker
 from kvnode.common.formats import Item
 from kvnode.errors import PermissionDenied
 
@@ -55,6 +56,7 @@ def relative_items(prefix: str, pairs: Sequence[KVPair]) -> list[Item]:
     """
     prefix = narrow_to_folder(prefix, pairs)
     pairs = [pair for pair in pairs if pair.value or not pair.key.endswith("/")]
+    pairs = [pair for pair in pairs if not is_run_marker(pair)]
     items = [
         Item(p.key.removeprefix(prefix), p.value, p.flags) for p in pairs if _selects(prefix, p.key)
     ]

@@ -5,7 +5,7 @@ import math
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from kvnode.client.differences import (
     Difference,
@@ -21,21 +21,21 @@ from kvnode.client.differences import (
 from kvnode.client.durations import Moment
 from kvnode.client.exclusions import Exclusions
 from kvnode.client.network.requester import Requester
+from kvnode.client.planning.former_names import restored_marks
 from kvnode.client.planning.sources import (
     HIDDEN,
     RENAMED,
     parse_state,
+    read_changes,
     read_log_page,
     read_past,
     read_present,
     sees_all,
 )
 from kvnode.client.results import KVPair, expecting, parse_pair, parse_revisions
-from kvnode.client.routes import kv_path, make_query, next_after
+from kvnode.client.routes import kv_path, make_query
 from kvnode.client.write_log import Write, read_log
 from kvnode.errors import BadRequest
-
-_PAGE: Final = 5000
 
 
 class _Effect(NamedTuple):
@@ -115,7 +115,7 @@ class RevertPlanner:
             )
 
     async def _with_hazards(self, plan: Plan, operations: Mapping[str, str]) -> Plan:
-        """Fill in ``expired``, ``neighbors`` and ``moves``. ``operations`` last changed some keys."""
+        """Fill in ``expired``, ``neighbors``, ``moves`` and ``marks``. ``operations`` last changed keys."""
         # If the earlier state has no TTL, then giving the key one was part of the mistake.
         revived = [
             key for key, old, new in plan.changes + plan.conflicts if new and new.ttl and not old
@@ -128,6 +128,12 @@ class RevertPlanner:
         neighbors = keys_beside_folder(plan, self._prefix)
         if neighbors and not await self._has_folder(plan):
             neighbors = ()  # a partial name, such as web for web1/ and web2/
+        keys = [change.key for change in plan.changes + plan.conflicts]
+        if marks := await restored_marks(self._requester, keys, self._prefix):
+            plan = replace(plan, marks=marks)
+        elif self._moves:
+            doubt = "the sensitive marks cannot be read, so keys that are moved back get none"
+            plan = replace(plan, hazards=(*plan.hazards, doubt))
         return replace(plan, expired=tuple(expired), neighbors=neighbors, moves=tuple(self._moves))
 
     async def _last_operation(self, key: str) -> str | None:
@@ -208,21 +214,13 @@ class RevertPlanner:
         return effects
 
     async def _effects_of(self, index: int) -> AsyncIterator[_Effect]:
-        after = None
-        while True:
-            query = make_query(write=index, limit=_PAGE, after=after)
-            reply = await self._requester.request(
-                "GET", kv_path(self._prefix, "/log/"), query, safe=True
-            )
-            with expecting("a list of changes", reply.body, is_shown=False):
-                page = json.loads(reply.body)
+        async for page in read_changes(self._requester, self._prefix, index):
+            with expecting("a list of changes", b"", is_shown=False):
                 effects = [_effect(item) for item in page["Changes"]]
                 if page["IsFiltered"] and not page.get("IsWhole"):
                     self._incomplete_prefixes[self._prefix] = HIDDEN
             for effect in effects:
                 yield effect
-            if (after := next_after(reply)) is None:
-                return
 
     async def _effects_between(
         self, first: int, last: int, retained: Iterable[Write]

@@ -1,6 +1,7 @@
 """Reads a prefix of a kvnode or Consul cluster as a ``Source``, and determines whether it is complete."""
 
 import json
+from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Any, Final
 
@@ -19,6 +20,7 @@ HIDDEN: Final = "ACLs may hide keys from the token"
 RENAMED: Final = "its name may not be valid UTF-8"
 _GLOBAL_MANAGEMENT: Final = "00000000-0000-0000-0000-000000000001"
 _PAST_PAGE: Final = 10_000
+_CHANGES_PAGE: Final = 5000
 
 
 def parse_state(item: dict[str, Any] | None) -> KVPair | str | None:
@@ -90,6 +92,21 @@ async def read_log_page(requester: Requester, prefix: str, **query: int) -> dict
     """Return a page of the recent writes, or an empty object if ``/log/`` is unavailable."""
     page = await read_optional(requester, kv_path(prefix, "/log/"), make_query(**query))
     return page if "Writes" in page else {}
+
+
+async def read_changes(
+    requester: Requester, prefix: str, index: int
+) -> AsyncIterator[dict[str, Any]]:
+    """Yield the pages with the changes that one write made under a prefix."""
+    after = None
+    while True:
+        query = make_query(write=index, limit=_CHANGES_PAGE, after=after)
+        reply = await requester.request("GET", kv_path(prefix, "/log/"), query, safe=True)
+        with expecting("a list of changes", reply.body, is_shown=False):
+            page = json.loads(reply.body)
+        yield page
+        if (after := next_after(reply)) is None:
+            return
 
 
 async def sees_all(requester: Requester, prefix: str) -> bool:

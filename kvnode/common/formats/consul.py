@@ -13,7 +13,7 @@ from kvnode.common.gocompat.scopes import scope_name
 
 _FIELDS: Final = frozenset({
     "key", "value", "value_base64", "flags", "createindex", "modifyindex", "lockindex", "create_index",
-    "modify_index", "lock_index", "session", "namespace", "partition", "ttl",
+    "modify_index", "lock_index", "session", "namespace", "partition", "ttl", "sensitive",
 })  # fmt: skip
 _SCOPE_FIELDS: Final = ("namespace", "partition")
 _PIECE_BYTES: Final = 256 << 10
@@ -41,7 +41,7 @@ def is_entry(document: Any) -> bool:
     names = {name.lower() for name in document}
     # Ordinary configuration also has fields such as key, value, namespace and ttl.
     has_metadata = any(name.endswith(("flags", "index", "_base64")) for name in names)
-    has_value = not names.isdisjoint({"value", "value_base64"})
+    has_value = not names.isdisjoint({"value", "value_base64", "sensitive"})
     return "key" in names and has_value and has_metadata and names <= _FIELDS
 
 
@@ -92,6 +92,8 @@ def _item(row: Any, at: int) -> Item:
         raise ValueError(f"entry {at} has no key; {_ARRAY_HINT}")
     # In the output of `kvnode kv list -o json`, "value" is text and "value_base64" has the bytes.
     name = "value_base64" if "value_base64" in fields else "value"
+    if name not in fields and "sensitive" in fields:
+        raise ValueError(f"{key}: the value is masked; print the entry again with --show-sensitive")
     if name not in fields:
         raise ValueError(f'{key}: missing value; write an empty one as "value": ""')
     try:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.client import SyncKvnodeClient
+from kvnode.errors import DoubtfulChange
 from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.slow
@@ -100,3 +101,35 @@ def test_only_the_original_marker_counts(kv, client: SyncKvnodeClient, has_run) 
 def test_marker_without_an_index_counts_if_it_expires(client, has_run, ttl_s, runs: bool) -> None:
     client.put(MARKER, "on host at 2027-01-09 03:00:00 UTC", ttl_s=ttl_s)
     assert has_run() == runs
+
+
+def test_permanent_key_with_the_name_of_a_marker_is_an_ordinary_key(kv, client) -> None:
+    client.put(MARKER, "mine")
+    assert "mine" in kv("export --format yaml a/")
+    Path("x.json").write_text(kv("export a/"))
+    client.delete(MARKER)
+    kv("import x.json")
+    kv("mv --recurse a/ b/")
+    assert client.get("b/job/.last-run").value == b"mine"
+
+
+def test_live_marker_is_no_difference_and_is_neither_replaced_nor_moved(
+    kv, run, client, has_run
+) -> None:
+    assert [has_run(), has_run("b/job")] == [True, True]
+    marker = client.get(MARKER)
+    for folder in "ab":
+        client.put(f"{folder}/x", "1")
+    kv("diff --recurse a/ b/")
+    Path("x.j2").write_text("{{ keys('a/')|list }}")
+    assert run("render", "x.j2").stdout == "['x']"
+    for line in ("cp --recurse --overwrite b/ a/", "mv --recurse a/ c/", f"mv {MARKER} c"):
+        done = run("kv", *line.split())
+        assert (done.exit_code, f"{MARKER} records" in done.stderr) == (1, True), line
+    with pytest.raises(DoubtfulChange):
+        client.move("a/", "c/", recurse=True)
+    assert client.get(MARKER) == marker
+    kv("cp --recurse a/ c/")
+    kv("cp --recurse --overwrite b/ c/")
+    kv("mv --recurse c/ d/")
+    kv("mv --recurse --force a/ c/")

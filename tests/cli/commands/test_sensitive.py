@@ -4,13 +4,20 @@ import json
 import shlex
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
+from unittest import mock
+from urllib.request import Request, urlopen
+from uuid import uuid4
 
 import pytest
 from typer.testing import CliRunner, Result
 
 from kvnode.cli.app import app
+from kvnode.client.sensitive import read_marks
+from kvnode.errors import Timeout
 from tests.cli.shared_nodes import Run
 from tests.support.processes import Agent
+from tests.support.waiting import HANG_S
 
 SECRETS = ("tigerfish", "dGlnZXJmaXNo")
 """The start of every secret, and its base64."""
@@ -87,6 +94,88 @@ def test_moved_and_deleted_keys_stay_masked(kv: Run) -> None:
     assert is_masked(kv("history s/moved"))
     kv("sensitive remove s/moved")
     assert "tigerfish2" in kv("history s/moved")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "undo {index}",
+        "undo {index} {name}/old --force",
+        "rollback --recurse {name}/ {before}",
+        "rollback {name}/old {before}",
+    ],
+)
+def test_key_that_is_moved_back_inherits_a_later_mark(
+    kv: Run, cluster_of_one: str, line: str
+) -> None:
+    name = uuid4().hex
+    kv(f"import {name}/old=tigerfish {name}/other=1")
+    kv(f"mv {name}/old {name}/new")
+    index = json.loads(kv(f"get {name}/new -o json"))["modify_index"]
+    # Unlike the command, the API marks no former names.
+    urlopen(
+        Request(f"{cluster_of_one}/v1/sensitive/{name}/new", method="PUT"), timeout=HANG_S
+    ).close()
+    line = line.format(name=name, index=index, before=index - 1)
+    assert is_masked(kv(f"{line} --dry-run"))
+    assert f"{name}/old" not in kv("sensitive list")
+    kv(line)
+    assert kv("sensitive list").split() == [f"{name}/new", f"{name}/old", "s/pw"]
+
+
+@pytest.mark.parametrize(("mark", "count", "former"), [("k0", 3, "k0"), ("", 40, "")])
+def test_mark_covers_the_former_names(kv: Run, mark: str, count: int, former: str) -> None:
+    name = uuid4().hex
+    kv(f"import --prefix {name}/a/ " + " ".join(f"k{n}=tigerfish{n}" for n in range(count)))
+    kv(f"mv --recurse {name}/a/ {name}/b/")
+    kv(f"mv --recurse {name}/b/ {name}/c/")
+    added = json.loads(kv(f"sensitive add {name}/c/{mark} -o json"))
+    assert added["former"] == [f"{name}/a/{former}", f"{name}/b/{former}"]
+    assert is_masked(kv(f"grep --history tigerfish0 {name}/"))
+
+
+def test_mark_covers_the_former_name_in_an_overlapping_move(kv: Run) -> None:
+    kv("import lap/x=tigerfish lap/in/x=plain")
+    kv("mv --recurse --overwrite lap/ lap/in/")
+    assert json.loads(kv("sensitive add lap/in/x -o json"))["former"] == ["lap/x"]
+
+
+def test_later_mark_covers_the_key_in_a_backup(kv: Run, run: Run, tmp_path: Path) -> None:
+    archive, export = tmp_path / "a.snap", tmp_path / "a.json"
+    kv("import late/pw=tigerfish late/other=plain")
+    assert run("snapshot", "save", str(archive)).exit_code == 0
+    export.write_text(kv("export late/"))
+    kv("sensitive add late/pw")
+    lines = {f"import --prefix t/ {export} --dry-run --show-values": 0}
+    for source in (f"@{archive}#late/", f"@{export}#late/"):
+        lines[f"import --from {source} --prefix t/ --dry-run --show-values"] = 0
+        lines |= {f"diff --recurse {source} t/": 1, f"diff --recurse t/ {source}": 1}
+    for line, code in lines.items():
+        shown = kv(line, code)
+        assert (is_masked(shown), "plain" in shown) == (True, True), line
+    kv(f"import --from @{export}#late/ --prefix t/")
+    assert kv("sensitive list") == "late/pw\ns/pw\nt/pw\n"
+
+
+def test_masked_entry_cannot_be_imported(kv: Run) -> None:
+    entry = json.loads(kv("history s/pw -o json"))[0]["entry"]
+    for document in (entry, [entry]):
+        assert "--show-sensitive" in kv("import", 2, json.dumps(document))
+    kv("import --prefix t/", 0, '{"key": "a", "sensitive": true}')
+    assert kv("list").split() == ["s/pw", "s/pwd", "t/key", "t/sensitive"]
+
+
+def test_feed_waits_for_the_marks(kv: Run) -> None:
+    failures = [Timeout("no response")]
+
+    async def fail_once(*arguments: Any) -> Any:
+        if failures:
+            raise failures.pop()
+        return await read_marks(*arguments)
+
+    with mock.patch("kvnode.cli.keys.masking.read_marks", fail_once):
+        shown = kv("changes s/pwd --initial -n 1 -o json")
+    assert ("plainfish2" in shown, failures) == (True, [])
 
 
 def test_mark_that_would_have_no_effect_is_an_error(kv: Run) -> None:
@@ -168,6 +257,9 @@ def test_everything_is_masked_if_the_marks_cannot_be_read(tmp_path: Path) -> Non
             "import --from s/ --prefix t/ --dry-run --show-values",
         ):
             assert is_masked(kv(line).stdout), line
+        feed = kv("changes s/ --initial -n 1 -o json")
+        assert (feed.exit_code, feed.stdout, "--show-sensitive" in feed.stderr) == (2, "", True)
+        assert is_masked(kv("changes s/ --initial -n 1").stdout)
         assert "marks of the source cannot be read" in kv("import --from s/ --prefix t/").stderr
         assert kv("get t/pw").exit_code == 1
         assert kv("import --from s/ --prefix t/ --force").exit_code == 0

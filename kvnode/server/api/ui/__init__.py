@@ -32,6 +32,7 @@ Invariants
   it on Refresh, and removes it when the token or its rights change.
 - Stored data is inserted as text, never as markup.
 - A sensitive value and its size are displayed only after a click on Reveal. The mask is never a value.
+  The total size of several keys includes sensitive ones.
 - A view states when ACLs may hide data, and offers only the actions that the token may take.
 - Saving or deleting a key uses compare-and-set with the displayed index, so it never silently overwrites a
   concurrent change. Saving preserves the flags, the TTL, and a held lock with its LockIndex.

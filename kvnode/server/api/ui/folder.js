@@ -5,6 +5,7 @@ import { apiRequest, getJson, keyPath, readKeyLimits, readPage } from "./api.js"
 import { $, counted, saveFile, sizeOf, toast } from "./dom.js";
 import { asBytes, encodeBase64 } from "./encoding.js";
 import { offerUndo, stepFromCopy } from "./undo.js";
+import { isRunMarker } from "./undo-plan.js";
 import { keepsDelete } from "./writes.js";
 
 const PAGE_KEYS = 500;
@@ -37,7 +38,8 @@ async function exportFolder(prefix) {
   const parts = []; // blobs, which the browser can spill to disk
   let read = 0;
   try {
-    for await (const found of pagesOf(prefix)) {
+    for await (const page of pagesOf(prefix)) {
+      const found = page.filter((entry) => !isRunMarker(entry.name, entry.ttl, () => new TextDecoder().decode(asBytes(entry))));
       if (found.length) parts.push(new Blob([read ? ",\n" : "[\n", found.map(exportRow).join(",\n")]));
       read += found.length;
       toast(`Exporting: ${counted(read, "key")}`);

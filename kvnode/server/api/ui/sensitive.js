@@ -8,12 +8,16 @@ export const MASK = "(sensitive)";
 /**
  * Returns a function that tells whether a key is sensitive. All are if the marks cannot be read.
  * Call it after reading the values, because a copy gets its mark together with its value.
- * @returns {Promise<(key: string) => boolean>}
+ * With `orBelow`, a folder also counts if it contains a marked name.
+ * @returns {Promise<(key: string, orBelow?: boolean) => boolean>}
  */
 export async function readMarks() {
   /** @type {string[] | null} */
   const names = await getJson("../v1/sensitive", undefined, undefined).catch(() => null);
   /** @param {string} name */
   const folderOf = (name) => (name.endsWith("/") ? name : `${name}/`);
-  return (key) => names?.some((name) => key === name || key.startsWith(folderOf(name))) ?? true;
+  return (key, orBelow = false) =>
+    names?.some(
+      (name) => key === name || key.startsWith(folderOf(name)) || (orBelow && name.startsWith(key)),
+    ) ?? true;
 }

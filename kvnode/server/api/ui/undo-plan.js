@@ -52,12 +52,23 @@ function isSame(one, other) {
 }
 
 /**
+ * Whether a key records a run of `kvnode lock --once-per`, by the rule of `client/run_markers.py`.
+ * @param {string} key
+ * @param {string | undefined} ttl
+ * @param {() => string} readValue
+ */
+export function isRunMarker(key, ttl, readValue) {
+  if (key.split("/").at(-1) !== ".last-run") return false;
+  return Boolean(ttl) || /^on \S* at \d{4}-\d\d-\d\d \d\d:\d\d:\d\d /.test(readValue());
+}
+
+/**
  * @param {string} key
  * @param {Entry | null} entry
  */
 function belongsToLock(key, entry) {
   if (LOCK_FLAGS.includes(entry?.Flags ?? "")) return true;
-  if (entry && key.split("/").at(-1) === ".last-run") return true; // of kvnode lock --once-per
+  if (isRunMarker(key, entry?.TTL, () => atob(entry?.Value ?? ""))) return true;
   // The recipe for semaphores in Consul's documentation sets no flags.
   return key.endsWith("/.lock") && /"holders"/i.test(atob(entry?.Value ?? ""));
 }

@@ -4,6 +4,7 @@ import { getJson, hashOf } from "./api.js";
 import { make, sizeOf } from "./dom.js";
 import { code, hiddenBy, link, message, panel, table } from "./page.js";
 import { may } from "./permissions.js";
+import { MASK, readMarks } from "./sensitive.js";
 
 const encode = (prefix) => hashOf(prefix).slice(2);
 const usageHash = (prefix) => `#usage/${encode(prefix)}`;
@@ -55,12 +56,14 @@ export async function usageView(prefix) {
     const { MaxKeys = null, MaxBytes = null } = quotas.find((quota) => quota.Prefix === Prefix) ?? {};
     return [MaxKeys !== null && `${MaxKeys.toLocaleString()} keys`, MaxBytes !== null && sizeOf(MaxBytes)].filter(Boolean).join(", ");
   };
+  let isSensitive = () => true;
+  const sizeText = ({ Prefix, Keys, Bytes }) => (Keys === 1 && isSensitive(Prefix, !/[^/]$/.test(Prefix)) ? MASK : sizeOf(Bytes));
   const columns = [
     ["Prefix", ({ Prefix }) => link(Prefix.endsWith("/") && Prefix !== prefix ? usageHash(Prefix) : hashOf(Prefix), Prefix), "name"],
-    number("Keys", "Keys"), ["Size", ({ Bytes }) => sizeOf(Bytes), "number"], ["Quota", quotaOf],
+    number("Keys", "Keys"), ["Size", sizeText, "number"], ["Quota", quotaOf],
   ];
   const keyTable = ({ Keys, Bytes, Children, Truncated }) => [
-    heading(`Keys: ${Keys.toLocaleString()}, with ${sizeOf(Bytes)}${Truncated ? " (the largest prefixes)" : ""}`),
+    heading(`Keys: ${Keys.toLocaleString()}, with ${sizeText({ Prefix: prefix, Keys, Bytes })}${Truncated ? " (the largest prefixes)" : ""}`),
     table(columns, Children, "No keys are visible."),
     ...otherQuotas(Children),
   ];
@@ -79,7 +82,10 @@ export async function usageView(prefix) {
   };
   const [limits, keys, first] = await Promise.all([
     prefix || !may.readCluster ? [] : getJson("../limits").then(limitTable, failed),
-    getJson(`../usage/keys/${encode(prefix)}?limit=100`).then(keyTable, failed),
+    getJson(`../usage/keys/${encode(prefix)}?limit=100`).then(async (usage) => {
+      isSensitive = await readMarks();
+      return keyTable(usage);
+    }, failed),
     readClients(),
   ]);
   const parent = prefix.replace(/[^/]*\/?$/, "");

@@ -160,6 +160,7 @@ async def test_folder_can_be_copied_moved_and_exported(site: Site) -> None:
       const make = URL.createObjectURL;
       URL.createObjectURL = (blob) => { window.saved = blob.text(); return make(blob); };
     })()""")
+    await site.put("c/.last-run", "a marker", "ttl=1h")
     await site.tab.click("#export")
     await site.wait_for_text("Exported 2 keys.")
     assert json.loads(await site.tab.run("window.saved")) == [

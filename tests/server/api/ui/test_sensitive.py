@@ -64,3 +64,19 @@ async def test_open_key_is_masked_when_a_secret_is_copied_over_it(site: Site) ->
     assert not await tab.run(SHOWS_SECRET)
     await tab.click("#review-keys button")
     await tab.until(SHOWS_SECRET)
+
+
+async def test_usage_masks_the_size_of_a_lone_sensitive_key(site: Site) -> None:
+    for name in ("pw", "lone/pw"):
+        await mark(site, name)
+    for key in ("pw", "p", "lone/pw"):
+        await site.put(key, "tigerfish")
+    await site.open("p")
+    await site.tab.run(f"location.hash = '#usage/{site.prefix}'")
+    await site.tab.wait_for_text("Keys: 3, with")
+    rows = [row for row in await site.tab.texts("tr") if site.prefix in row]
+    assert sorted(("pw" in row or "lone/" in row, "(sensitive)" in row) for row in rows) == [
+        (False, False),
+        (True, True),
+        (True, True),
+    ]
