@@ -79,6 +79,7 @@ async def read_together(kv: KvnodeClient, earlier: States, mode: Consistency = "
     # A check cannot show that a missing key was missing all the time, so the transaction reads it too.
     busy = [t for t, state in states.items() if not state.results or (t.is_prefix and not state.at)]
     for attempt in range(ATTEMPTS_MAX):
+        inner: States = {}
         choices = [list(states)] if attempt == _NARROW_ATTEMPTS else []
         choices += [busy] if attempt >= _NARROW_ATTEMPTS and len(busy) > _OPERATIONS_MAX else []
         for targets in (*choices, busy[:_OPERATIONS_MAX], busy[:1]):
@@ -123,7 +124,7 @@ def _covering(targets: Collection[WatchTarget]) -> Collection[WatchTarget]:
     """Return few enough keys and prefixes for one transaction, which include the targets."""
     if len(targets) <= _OPERATIONS_MAX:
         return targets
-    groups, pending = [], [list(targets)]
+    groups, pending = list[list[WatchTarget]](), [list(targets)]
     while (
         pending
     ):  # the shortest prefix is split first, at the first character in which its names differ
