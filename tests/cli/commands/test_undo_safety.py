@@ -69,7 +69,10 @@ def test_only_copy_of_a_moved_key_is_removed_only_with_force(
     before = write(run, "import m/old/a=1")
     index = write(run, "mv --recurse m/old/ m/new/")
     done = run("kv", *line.format(before=before, index=index).split())
-    assert (done.exit_code, f"write {index} is a move" in done.stderr) == (code, bool(code))
+    is_forced = "--force" in line
+    assert done.exit_code == code
+    assert (f"write {index} is a move" in done.stderr) == (bool(code) or is_forced)
+    assert (f"warning: write {index}" in done.stderr) == is_forced
     assert keys(run) == [f"m/{name}/a" for name in left.split()]
 
 

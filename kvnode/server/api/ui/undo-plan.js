@@ -34,7 +34,7 @@
  * @property {Step[]} conflicts The steps to which `onConflict` applies.
  * @property {Skipped[]} skipped
  * @property {boolean} splitsMove Only one half of a move is undone, which may leave neither copy.
- * @property {boolean} isPartial Keys are replaced or deleted, although the history lacks an earlier value.
+ * @property {boolean} isPartial Keys are replaced or deleted, but the history lacks a value.
  */
 
 /** The flags with which Consul's clients mark the keys of locks and semaphores. */
