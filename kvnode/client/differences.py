@@ -38,6 +38,8 @@ class Source:
     """The prefixes under which further keys may exist, each with the reason. They prevent deletions."""
     has_ttls: bool = True
     """False for an export that omits TTLs. They are not compared then."""
+    unknown_ttls: Set[str] = frozenset()
+    """The names whose TTLs are not compared, because they come from such an export among other files."""
     lists: Set[str] | None = None
     """The names of the lists, whose old items must not remain. By default, the keys' names tell them."""
     marks: Marks | None = field(default=NO_MARKS, compare=False, repr=False)
@@ -86,10 +88,10 @@ class Source:
             OSError: A file cannot be read.
         """
         from kvnode.client.source_files import read_files
-        from kvnode.common.formats.consul import knows_ttls
 
-        items = read_files(paths, file_format, document, variables, ini_dialect)
-        return replace(cls.of(items), lists=None, has_ttls=knows_ttls(items))
+        items, unknown = read_files(paths, file_format, document, variables, ini_dialect)
+        has_ttls = not items or any(item.key not in unknown for item in items)
+        return replace(cls.of(items), lists=None, has_ttls=has_ttls, unknown_ttls=unknown)
 
     def without(self, excluded: Exclusions, prefix: str) -> Source:
         """Return the source without some keys and folders, which are named as if it were at ``prefix``."""
@@ -184,8 +186,8 @@ class Basis:
 
     @property
     def is_certain(self) -> bool:
-        """Whether the target matches the source if the plan has no changes."""
-        return self.is_compared and not (self.prune and self.is_filtered)
+        """Whether the target matches the source if the plan has no changes. An empty source shows nothing."""
+        return self.is_compared and bool(self.equal) and not (self.prune and self.is_filtered)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -311,11 +313,12 @@ def compare(old: Source, new: Source, *, prune: bool = True) -> Plan:
     """
     names = {*new.pairs, *new.missing, *((*old.pairs, *old.missing) if prune else ())}
     changes, skipped, with_ttl = [], {}, old.has_ttls and new.has_ttls
+    unknown = old.unknown_ttls | new.unknown_ttls
     for name in sorted(names):
         before, after = old.pairs.get(name), new.pairs.get(name)
         if reason := new.unknown_reason(name) or old.unknown_reason(name):
             skipped[old.prefix + name] = reason
-        elif not is_same(before, after, with_ttl=with_ttl):
+        elif not is_same(before, after, with_ttl=with_ttl and name not in unknown):
             changes.append(Difference(old.prefix + name, before, after))
     incomplete = {**old.incomplete_prefixes, **new.incomplete_prefixes}
     return Plan(
@@ -373,7 +376,7 @@ def plan_changes(present: Source, source: Source, *, prune: bool, exclude: Itera
     basis = Basis(
         prefix=prefix, prune=prune, equal=equal, exclusions=exclusions, is_compared=is_compared
     )
-    hazards = tuple(exclusions.doubts())
+    hazards = tuple(exclusions.doubts([key for key, _, new in plan.changes if new is None]))
     if source.marks is None:
         hazards += ("the sensitive marks of the source cannot be read, so the copies get none",)
     marks = _inherited_marks(source, prefix, exclusions)

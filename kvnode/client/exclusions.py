@@ -1,17 +1,19 @@
 """The keys and folders that a plan leaves alone."""
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from fnmatch import translate
+from itertools import product
 from typing import Final
 
 _WILDCARD: Final = re.compile(r"[*?[]")
+_ANY_FOLDERS: Final = re.compile(r"(?<![^/])(?:\*\*/)+")
 _OTHER_SYNTAX: Final = re.compile(r"[{|^$\\,]|/\.\*")
 """Matches a regular expression, a list or a shell's braces."""
 
 
 class Exclusions:
-    """Full names of keys and folders. The part after the prefix may also be a pattern of ``fnmatch``."""
+    """Full names of keys and folders. The part after the prefix may also be a pattern; see ``_compile``."""
 
     def __init__(self, prefix: str, names: Iterable[str], unmatched: Iterable[str] = ()) -> None:
         self.names = tuple(sorted(names))
@@ -22,7 +24,7 @@ class Exclusions:
         relative = [name.removeprefix(prefix) for name in self.names]
         self._patterns = [name for name in relative if _WILDCARD.search(name)]
         forms = [form for name in self._patterns for form in (name, name.removesuffix("/") + "/*")]
-        self._matcher = re.compile("|".join(map(translate, forms))) if forms else None
+        self._matcher = _compile(forms) if forms else None
 
     @classmethod
     def of(
@@ -34,7 +36,10 @@ class Exclusions:
             relative = {
                 name.lstrip("/").removeprefix(start) for start in ("", prefix, source_prefix)
             }
-            readings = sorted((prefix + each for each in relative), key=len)
+            rests = {*_rests(name.lstrip("/"), prefix), *_rests(name.lstrip("/"), source_prefix)}
+            readings = sorted((prefix + each for each in sorted(relative | rests)), key=len)
+            if _WILDCARD.match(name):
+                readings.insert(0, prefix + name)
             if prefix[-1:] not in ("", "/") and not is_within(name, prefix):
                 readings.insert(0, f"{prefix}/{name.lstrip('/')}")
             matched = [full for full in readings if any(map(cls(prefix, [full]).covers, keys))]
@@ -55,13 +60,47 @@ class Exclusions:
         starts = [name[:-1] for name in self._patterns if name.endswith("*")]
         return [*self._folders, *(self._prefix + s for s in starts if not _WILDCARD.search(s))]
 
-    def doubts(self) -> list[str]:
-        """Describe the names that were probably meant to match by another syntax."""
-        return [
-            f"the exclusion {name} matches no key; a pattern may have only *, ? and [a-z]"
-            for name in self.unmatched
-            if _OTHER_SYNTAX.search(name.removeprefix(self._prefix))
-        ]
+    def doubts(self, deleted: Sequence[str]) -> list[str]:
+        """Describe the unmatched names that were probably meant to match, given a plan's deletions."""
+        doubts = []
+        for name in self.unmatched:
+            relative = name.removeprefix(self._prefix)
+            if _OTHER_SYNTAX.search(relative):
+                advice = "a pattern may have only *, **/, ? and [a-z]"
+            elif key := self._endangered(relative, deleted):
+                advice = f"this deletes keys such as {key}, so correct the pattern or remove it"
+            else:
+                continue
+            doubts.append(f"the exclusion {name} matches no key; {advice}")
+        return doubts
+
+    def _endangered(self, name: str, deleted: Sequence[str]) -> str:
+        """Return a deleted key that a pattern may be meant for. ``jobs/*`` is meant only for ``jobs/``."""
+        start, *rest = _WILDCARD.split(name, maxsplit=1)
+        folder = start[: start.rfind("/") + 1]
+        scope = self._prefix + ("" if self._prefix.startswith(folder) else folder)
+        return next((key for key in deleted if key.startswith(scope)), "") if rest else ""
+
+
+def _compile(patterns: Iterable[str]) -> re.Pattern[str]:
+    """Compile patterns of ``fnmatch``, in which ``**/`` also matches no folder at all."""
+    forms = []
+    for pattern in patterns:
+        first, *others = _ANY_FOLDERS.split(pattern)
+        forms += map("".join, product([first], *((part, "*/" + part) for part in others)))
+    return re.compile("|".join(map(translate, forms)))
+
+
+def _rests(pattern: str, prefix: str) -> Iterator[str]:
+    """Yield the relative patterns that a pattern for full names amounts to under a prefix.
+
+    Its first segment must end within the prefix, and its rest must select something specific. Otherwise
+    ``s*.key`` or ``*/*`` would exclude far more under ``shop/`` than their relative reading does.
+    """
+    for found in re.finditer(r"[/*]", pattern):
+        head, rest = pattern[: found.end()], pattern[found.start() :].removeprefix("/")
+        if "/" in head and rest.strip("*/") and _compile([head]).match(prefix) and prefix:
+            yield rest
 
 
 def is_within(key: str, name: str) -> bool:

@@ -440,7 +440,9 @@ class Keys:
 
         await self.requester.require_kvnode("an atomic copy or move")
         if not force and (
-            doubts := await transfer_doubts(self.requester, source, target, recurse=recurse)
+            doubts := await transfer_doubts(
+                self.requester, verb, source, target, recurse=recurse, overwrite=overwrite
+            )
         ):
             raise DoubtfulChange(doubts)
         query = make_query(recurse=recurse, overwrite=overwrite, **{verb: source})

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kvnode.common.formats import FileFormat, Item
-from kvnode.common.formats.consul import Export
+from kvnode.common.formats.consul import unknown_ttls
 from kvnode.common.formats.inputs import check_scopes, read_layers, read_path
 from kvnode.common.formats.options import IniDialect, ReadOptions, Variables
 from kvnode.common.formats.trees import combine
@@ -18,8 +18,8 @@ def read_files(
     document: str,
     variables: str | None,
     ini_dialect: str | None,
-) -> list[Item]:
-    """Return the combined items of files and directories, as an ``Export`` if one of them is."""
+) -> tuple[list[Item], set[str]]:
+    """Return the combined items of files and directories, and their ``unknown_ttls``."""
     messages: dict[str, None] = {}
     options = ReadOptions(
         documents=document,
@@ -32,5 +32,4 @@ def read_files(
     inputs = read_layers(paths, lambda path, own: read_path(Path(path), file_format, own), options)
     for message in filter(None, [*messages, check_scopes(inputs)]):
         warnings.warn(message, stacklevel=3)
-    items = combine(inputs)
-    return Export(items) if any(isinstance(each, Export) for each in inputs) else items
+    return combine(inputs), unknown_ttls(inputs)

@@ -65,7 +65,7 @@ from kvnode.client.promoting import check_quotas, save_plan
 from kvnode.client.routes import kv_path
 from kvnode.client.run_markers import is_run_marker
 from kvnode.common.formats import FileFormat, Item, write
-from kvnode.common.formats.consul import Export, dump_pieces
+from kvnode.common.formats.consul import Export, dump_pieces, unknown_ttls
 from kvnode.common.formats.conversion import TREE_FORMATS, export_warnings
 from kvnode.common.formats.names import is_addressable
 from kvnode.common.formats.options import IniDialect, ReadOptions, Variables
@@ -381,7 +381,9 @@ def import_(
         fail(f"the files cannot be combined: {error}", code=2)
     exports = [given for given, items in inputs if isinstance(items, Export)]
     lists = list_keys([items for _, items in inputs])
-    job.store(combined, prefix, lists=lists, origin=_as_origin(exports[0]) if exports else "")
+    origin = _as_origin(exports[0]) if exports else ""
+    unknown = unknown_ttls(items for _, items in inputs)
+    job.store(combined, prefix, lists=lists, origin=origin, unknown=unknown)
 
 
 def _whole_store(source: Source) -> Source:
@@ -417,9 +419,15 @@ class Import:
     """Whether to write even the ``kept_keys``, as Consul does."""
 
     def store(
-        self, items: Sequence[Item], prefix: str, *, lists: Set[str] = frozenset(), origin: str = ""
+        self,
+        items: Sequence[Item],
+        prefix: str,
+        *,
+        lists: Set[str] = frozenset(),
+        origin: str = "",
+        unknown: Set[str] = frozenset(),
     ) -> None:
-        """Import items, whose ``lists`` are given, under a prefix. ``origin`` names an export."""
+        """Import items under a prefix. ``origin`` names an export, and ``unknown`` its ``unknown_ttls``."""
         cluster, names = self.cluster, [item.key for item in items]
         if self.prune:
             _check_pruning(names, prefix, origin)
@@ -435,13 +443,14 @@ class Import:
             folder = "" if prefix or self.exclude else common_folder(names)
             lists = {f"{name}/".removeprefix(folder)[:-1] for name in lists}
             keys = self.ttl_keys.apply(file_source(items, folder))
-            keys = replace(keys, lists=lists, has_ttls=has_ttls or not origin, marks=marks)
+            unknown = {name.removeprefix(folder) for name in unknown}
+            keys = replace(keys, lists=lists, has_ttls=True, unknown_ttls=unknown, marks=marks)
             self.run(
                 _with_export_doubt(self.plan(keys, prefix + folder), origin, set(names), prefix)
             )
             return
         if not self.writes_all:
-            kept = cluster.call(lambda kv: kept_keys(kv, items, prefix, is_export=bool(origin)))
+            kept = cluster.call(lambda kv: kept_keys(kv, items, prefix, unknown))
             items = [item for item in items if item.key not in kept]
         if self.dry_run or not self.force:
             keys = replace(Source.of(items), lists=lists)
@@ -489,6 +498,8 @@ class Import:
         if self.check and plan.changes:
             raise typer.Exit(DIFFERENT)
         if self.check and not (plan.basis and plan.basis.is_certain and not plan.doubts):
+            if not plan.unchanged:
+                print_message("no key was compared; check the input and the exclusions")
             raise typer.Exit(INCOMPLETE)
         return None
 

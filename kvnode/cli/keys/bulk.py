@@ -1,7 +1,7 @@
 """Bulk reads and writes. Writes use one transaction if they fit, and concurrent batches otherwise."""
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -69,7 +69,7 @@ async def read_as_of(kv: KvnodeClient, prefix: str, as_of: Moment) -> Sequence[K
 
 
 async def kept_keys(
-    kv: KvnodeClient, items: Sequence[Item], prefix: str, *, is_export: bool
+    kv: KvnodeClient, items: Sequence[Item], prefix: str, unknown_ttls: Set[str]
 ) -> set[str]:
     """Return the names of the items that ``write_all`` must not write under a prefix.
 
@@ -82,9 +82,9 @@ async def kept_keys(
             kept.update([name] if old and is_run_marker(old) else ())
     if kept:
         warn(f"skipped {prefix}{min(kept)}: it belongs to a lock")
-    if not is_export or await kv.requester.is_consul():
+    if not unknown_ttls or await kv.requester.is_consul():
         return kept
-    wanted = {prefix + item.key: item for item in items}
+    wanted = {prefix + item.key: item for item in items if item.key in unknown_ttls}
     present: Sequence[KVPair | None] = ()
     with suppress(PermissionDenied):  # a token may write keys that it may not list
         if len(wanted) > TXN_OPS_MAX:

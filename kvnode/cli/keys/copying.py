@@ -64,7 +64,14 @@ class Transfer(NamedTuple):
 
     async def doubts(self, kv: KvnodeClient) -> list[str]:
         """Return the reasons why the transfer is probably a mistake."""
-        return await transfer_doubts(kv.requester, self.source, self.target, recurse=self.recurse)
+        return await transfer_doubts(
+            kv.requester,
+            self.verb,
+            self.source,
+            self.target,
+            recurse=self.recurse,
+            overwrite=self.overwrite,
+        )
 
     async def _apply(self, kv: KvnodeClient, output: Output) -> None:
         """Write the keys, and report the effect."""

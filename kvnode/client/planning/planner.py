@@ -1,7 +1,7 @@
 """Reads what an import, a copy or a move would change, and collects the doubts about it."""
 
 import json
-from collections.abc import Collection, Iterable, Mapping, Set
+from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace
 from itertools import batched
@@ -18,7 +18,7 @@ from kvnode.client.planning.prefixes import (
 )
 from kvnode.client.planning.sources import is_unrestricted, read_log_page, read_present
 from kvnode.client.results import KVPair, parse_keys
-from kvnode.client.routes import kv_path, make_query, next_after
+from kvnode.client.routes import kv_path, make_query
 from kvnode.common.formats.trees import Shape
 from kvnode.common.limits import text_bytes
 from kvnode.errors import BadRequest, PermissionDenied, TransactionFailed
@@ -89,12 +89,8 @@ def _common_prefix(names: Iterable[str]) -> str:
 
 
 async def _has_at_most(requester: Requester, prefix: str, count: int) -> bool:
-    query = make_query(keys=True, limit=count)
     with suppress(BadRequest):
-        reply = await requester.request(
-            "GET", kv_path(prefix), query, safe=True, allow_missing=True
-        )
-        return next_after(reply) is None
+        return len(await _list_keys(requester, prefix, limit=count + 1)) <= count
     return False
 
 
@@ -117,18 +113,18 @@ def _with_doubts(plan: Plan, kept: Source, source: Source, log: Mapping[str, Any
     """Add the doubts about an import. ``kept`` has the present keys that it would not prune."""
     doubts = (
         describe_joined_names(kept.prefix, source.pairs),
-        _describe_old_items(kept, source),
+        _describe_old_items(kept.prefix, kept.pairs, source),
         _describe_excess(plan, log),
     )
     return replace(plan, hazards=(*plan.hazards, *filter(None, doubts)))
 
 
-def _describe_old_items(kept: Source, source: Source) -> str:
+def _describe_old_items(prefix: str, kept: Iterable[str], source: Source) -> str:
     """Return a message if a list would be mixed with the items of the longer one that it replaces."""
-    others = [name for name in kept.pairs if name not in source.pairs]
+    others = [name for name in kept if name not in source.pairs]
     lists = _lists_of(source) if others else frozenset()
     old = [
-        kept.prefix + name
+        prefix + name
         for name in others
         if any(folder in lists for folder, _, _ in _numbers_in(name))
         and not source.unknown_reason(name)
@@ -136,7 +132,7 @@ def _describe_old_items(kept: Source, source: Source) -> str:
     more = f" and {len(old) - _NAMED_MAX} more" if len(old) > _NAMED_MAX else ""
     return (
         f"old items of a list would remain: {', '.join(old[:_NAMED_MAX])}{more}. Delete them, "
-        "exclude the list, or prune all keys that the input lacks"
+        "or use an import that excludes the list or prunes"
     ) * bool(old)
 
 
@@ -160,7 +156,8 @@ def _lists_of(source: Source) -> Set[str]:
         if shape.is_placeholder and pair.value == b"[]":
             lists.add(name)
         for folder, number, bit in _numbers_in(name):
-            if folder and number == "0" and not (shape.named | shape.joined) >> bit & 1:
+            is_in_folder = folder or source.prefix.endswith("/") or name.startswith("/")
+            if is_in_folder and number == "0" and not (shape.named | shape.joined) >> bit & 1:
                 lists.add(folder)
     return lists
 
@@ -186,7 +183,7 @@ def _exceeds(log: Mapping[str, Any], keys: int, size: int) -> bool:
 
 
 async def transfer_doubts(
-    requester: Requester, source: str, target: str, *, recurse: bool
+    requester: Requester, verb: str, source: str, target: str, *, recurse: bool, overwrite: bool
 ) -> list[str]:
     """Return the doubts about a copy or a move."""
     if not recurse:
@@ -195,14 +192,26 @@ async def transfer_doubts(
             f"the target is the key {target} itself; write {target}{name} for a key in that folder"
         )
         return [doubt] if name and target.endswith("/") else []
-    doubt = ""
-    if source.endswith("/"):
-        doubt = describe_joined_names(target, ["NAME"])
-    elif source:
-        query = make_query(keys=True, separator="/", limit=NEIGHBORS_MAX)
-        with suppress(PermissionDenied):  # the write reports it, if it needs the permission too
-            reply = await requester.request(
-                "GET", kv_path(source), query, safe=True, allow_missing=True
-            )
-            doubt = describe_neighbor(source, parse_keys(reply.items))
-    return [doubt] if doubt else []
+    doubts = [describe_joined_names(target, ["NAME"])] if source.endswith("/") else []
+    with suppress(PermissionDenied):  # the write reports it, if it needs the permission too
+        if source[-1:] not in ("", "/"):
+            names = await _list_keys(requester, source, separator="/", limit=NEIGHBORS_MAX)
+            doubts.append(describe_neighbor(source, names))
+        if source and await _list_keys(requester, target, limit=1):
+            copied = await read_present(requester, source)
+            lists = _lists_of(copied)
+            start = _common_prefix(target + name for name in lists)
+            kept = [
+                key[len(target) :]
+                for key in (await _list_keys(requester, start) if lists else ())
+                if key.startswith(target) and not (verb == "move" and key.startswith(source))
+            ]
+            if overwrite or copied.pairs.keys().isdisjoint(kept):  # otherwise the write fails
+                doubts.append(_describe_old_items(target, kept, copied))
+    return list(filter(None, doubts))
+
+
+async def _list_keys(requester: Requester, prefix: str, **query: str | int) -> Sequence[str]:
+    listing = make_query(keys=True, **query)
+    reply = await requester.request("GET", kv_path(prefix), listing, safe=True, allow_missing=True)
+    return parse_keys(reply.items)

@@ -34,6 +34,15 @@ def knows_ttls(items: Sequence[Item]) -> bool:
     return not isinstance(items, Export) or any(item.ttl for item in items)
 
 
+def unknown_ttls(inputs: Iterable[Sequence[Item]]) -> set[str]:
+    """Return the keys whose last definition is in an input for which ``knows_ttls`` is false."""
+    unknown = set[str]()
+    for items in inputs:
+        update = unknown.difference_update if knows_ttls(items) else unknown.update
+        update(item.key for item in items)
+    return unknown
+
+
 def is_entry(document: Any) -> bool:
     """Whether a JSON object is a single key, as ``kvnode kv get -o json`` prints it, rather than a tree."""
     if not isinstance(document, dict):

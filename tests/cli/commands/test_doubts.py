@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from typer.testing import Result
 
+from kvnode.client import Source
 from tests.cli.shared_nodes import Run
 from tests.cli.writes import hinted_undo, last_write
 
@@ -45,6 +46,77 @@ def test_pattern_excludes_keys_from_pruning(kv: Cli, pattern: str, mode: str) ->
     if mode:
         kv("apply a.plan")
     assert keys(kv, "app/") == ["a", "switches/off", "switches/on"]
+
+
+@pytest.mark.parametrize(
+    ("pattern", "kept"),
+    [
+        ("**/*.key", "db/in.key top.key"),
+        ("s/**/top.key", "top.key"),
+        ("s/*.key", "db/in.key top.key"),
+        ("s/*/switches", "switches/x"),
+        ("*/switches/*", "switches/x"),
+        ("s*", "switches/x"),
+        ("*/*", "db/in.key switches/x"),
+        ("empty/*", ""),
+        ("s/*/empty", ""),
+        ("*.pem", None),
+        ("db/*.pem", None),
+        ("s/stag*/switches", None),
+    ],
+)
+def test_pattern_protects_its_keys_or_stops_the_pruning(
+    kv: Cli, pattern: str, kept: str | None
+) -> None:
+    kv("import --prefix s/prod/ switches/x=1 top.key=1 db/in.key=1")
+    line = f"import --prefix s/prod/ --exclude '{pattern}' a=1"
+    if kept is None:
+        assert "this deletes keys such as s/prod/db/in.key" in kv(f"{line} --prune", 1).stderr
+        kv(line)
+        kept = "db/in.key switches/x top.key"
+    else:
+        kv(f"{line} --prune")
+    assert keys(kv, "s/prod/") == ["a", *kept.split()]
+
+
+@pytest.mark.parametrize("source", ["empty.yaml", "--from typo/", "--exclude a a=2"])
+def test_check_that_compares_nothing_reports_no_match(kv: Cli, source: str) -> None:
+    Path("empty.yaml").touch()
+    kv("put app/a 1")
+    assert "no key was compared" in kv(f"import --prefix app/ --check {source}", 3).stderr
+    kv("import --prefix app/ --check a=1")
+
+
+@pytest.mark.parametrize("mode", ["", "--prune"])
+def test_export_without_ttls_hides_only_those_of_its_own_keys(kv: Cli, mode: str) -> None:
+    Path("x.json").write_text('[{"key": "a", "flags": 0, "value": "MQ=="}]')
+    Path("s.yaml").write_text("s: x\n")
+    assert Source.from_files("x.json", "s.yaml").unknown_ttls == {"a"}
+    kv("put --ttl 1h t/a 1")
+    kv("put --ttl 1h t/s x")
+    line = f"import --prefix t/ {mode} x.json s.yaml"
+    assert kv(f"{line} --check", 4).stdout == "~ t/s\n"
+    kv(line)
+    kv(f"{line} --check")
+    assert kv("import --check t/a=1 t/s=x", 4).stdout.startswith("~ t/a")
+
+
+@pytest.mark.parametrize(
+    "line", ["cp {} new/ app/", "mv {} new/ app/", "cp {} new/admins/ app/admins/"]
+)
+def test_copy_of_a_shorter_list_stops(kv: Cli, line: str) -> None:
+    Path("old.yaml").write_text("admins: [ann, bob, eve]\nports: {1: a}\n")
+    Path("new.yaml").write_text("admins: [ops]\nports: {0: a}\n")
+    kv("import --prefix app/ old.yaml")
+    kv("import --prefix new/ new.yaml")
+    assert "--overwrite replaces it" in kv(line.format("--recurse"), 2).stderr
+    line = line.format("--recurse --overwrite")
+    assert "app/admins/1, app/admins/2. " in kv(line, 1).stderr
+    assert kv("get app/admins/0").stdout.strip() == "ann"
+    kv("delete app/admins/1")
+    kv("delete app/admins/2")
+    kv(line)
+    assert kv("get app/admins/0").stdout.strip() == "ops"
 
 
 def test_name_with_brackets_is_also_literal(kv: Cli) -> None:
