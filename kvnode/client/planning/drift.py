@@ -9,7 +9,7 @@ from typing import Final
 from kvnode.client.differences import Drift, Plan, is_same
 from kvnode.client.network.optional_routes import read_optional
 from kvnode.client.network.requester import Requester
-from kvnode.client.results import KVPair, Revision, parse_revisions
+from kvnode.client.results import Revision, parse_revisions
 from kvnode.client.routes import kv_path, make_query
 from kvnode.common.limits import APPLIED_KEYS, BATCH_BODY
 from kvnode.errors import BadRequest, KvnodeError
@@ -18,20 +18,22 @@ _LOOKUPS_MAX: Final = 200
 """Each key's history takes a request. Further keys get an author only from the same write."""
 _REVISIONS: Final = 10
 
+type _Folders = Mapping[str, Mapping[str, int]]
+
 
 async def with_drift(requester: Requester, plan: Plan) -> Plan:
     """Return a plan with its ``drift``. The record decides it, and the history only adds the details."""
     if not plan.changes:
         return replace(plan, is_drift_known=True)
     record = await read_optional(requester, kv_path(plan.prefix, "/applied/"))
-    folders: Mapping[str, int] = record.get("Folders", {})
+    folders: _Folders = record.get("Folders", {})
     applied: Mapping[str, int] = record.get("Keys", {})
     drift, writes, lookups = list[Drift](), dict[int, Revision](), 0
     for key, old, _ in plan.changes:
         if key in applied:
             if old and old.modify_index == applied[key]:
                 continue
-        elif not (old and _is_added(old, folders)):
+        elif not (old and 0 < _covered_since(key, folders) < old.modify_index):
             continue
         lookups += 1
         revisions = await _history(requester, key) if lookups <= _LOOKUPS_MAX else ()
@@ -46,13 +48,18 @@ async def with_drift(requester: Requester, plan: Plan) -> Plan:
         if last and (old or (last.pair is None and last.index > applied[key])):
             found = replace(found, time=last.time, author=last.author, author_name=last.author_name)
         drift.append(found)
-    is_known = all(change.key.startswith(tuple(folders)) for change in plan.changes)
+    is_known = all(key in applied or _covered_since(key, folders) for key, _, _ in plan.changes)
     return replace(plan, drift=tuple(drift), is_drift_known=is_known)
 
 
-def _is_added(pair: KVPair, folders: Mapping[str, int]) -> bool:
-    """Whether a key that no apply has named was written after the first apply to its folder."""
-    return any(pair.key.startswith(name) and pair.modify_index > at for name, at in folders.items())
+def _covered_since(key: str, folders: _Folders) -> int:
+    """Return the index after which a key that no apply has named counts as added, or 0 if it is unknown."""
+    indexes = (
+        coverage.get(max(filter(key.startswith, coverage), default=""), 0)
+        for name, coverage in folders.items()
+        if key.startswith(name)
+    )
+    return min(filter(None, indexes), default=0)
 
 
 async def _history(requester: Requester, key: str) -> tuple[Revision, ...]:
@@ -77,14 +84,17 @@ async def record_apply(
             return ""
         known: Mapping[str, int] = record["Keys"]
         wanted = dict.fromkeys(filter(is_pruned, known), 0) | dict(indexes)
+        # After a loss of entries, even an apply that changes nothing restores the folder's coverage.
+        is_uncovered = record["Folders"].get(prefix) == {}
         names = {
             key[len(prefix) :]: index
             for key, index in wanted.items()
-            if index != known.get(key, 0) and key.encode(errors="replace").decode() == key
+            if (index != known.get(key, 0) or (index and is_uncovered))
+            and key.encode(errors="replace").decode() == key
         }
         body = json.dumps(names).encode()
         is_too_large = len(names) > APPLIED_KEYS.maximum or len(body) > BATCH_BODY.maximum
-        if names and (known or not is_too_large):
+        if names and (record["Folders"] or not is_too_large):
             # An outdated record would report this apply as drift, so it is removed instead.
             await requester.request("PUT", path, body=b"{}" if is_too_large else body, safe=True)
     except KvnodeError as error:

@@ -92,6 +92,18 @@ def test_hotfix_stays_marked_after_applies_that_leave_it_alone(admin: Admin) -> 
     assert "reverted drift/pool, which was changed " in admin(f"{FILES} {VALUES}").stderr
 
 
+def test_apply_covers_only_the_names_that_its_token_can_write(admin: Admin) -> None:
+    rules = 'key_prefix "" { policy = "read" } key_prefix "drift/own/" { policy = "write" }'
+    team = token(admin, "team", rules + ' key_prefix "drift/own/hid/" { policy = "deny" }')
+    admin("kv import --exclude drift/own/sw --out a.plan drift/own/a=1", token=team)
+    admin("kv apply a.plan", token=team)
+    admin("kv import --prefix drift/ other/b=1 own/b=1 own/hid/b=1")
+    assert drift(admin, "own/a=1") == {"own/b": "added"}
+    for name, is_known in (("other/b", False), ("own/hid/b", False), ("own/b", True)):
+        plan = admin(f"kv import --out a.plan drift/{name}=2").stdout
+        assert ("drift is unknown" not in plan) == is_known
+
+
 def test_check_tells_whether_the_keys_match_the_files(admin: Admin) -> None:
     rules = 'key_prefix "drift/" { policy = "read" } key "drift/x" { policy = "deny" }'
     narrow, check = token(admin, "narrow", rules), f"{FILES} --check {VALUES}"

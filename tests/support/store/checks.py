@@ -3,7 +3,7 @@
 from contextlib import closing
 
 from kvnode.errors import CorruptLog
-from kvnode.server.core.store.commands.applied import decode_folder
+from kvnode.server.core.store.commands.applied import canonical_row
 from kvnode.server.core.store.commands.cluster import (
     AUTOPILOT_KEY,
     BACKUP_KEY,
@@ -229,7 +229,7 @@ class _Audit:
         elif table in _REGISTRY:
             self._catalog.row(raw, record)
         elif table == APPLIED:
-            if decode_folder(raw, record).row() != (raw, record):
+            if canonical_row(raw, record) != (raw, record):
                 self.problems.append(f"{raw!r} is not canonically encoded")
         elif table == RESTORE:
             self._restore[raw] = record

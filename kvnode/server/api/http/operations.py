@@ -146,7 +146,7 @@ class Read:
         options: QueryOptions,
         build_response: Callable[
             [ReadableStore, ReadView, QueryOptions],
-            ReadResult | Listing | Response | Operation | Steps[Operation],
+            ReadResult | Listing | Response | Operation | Steps[Operation | Response],
         ],
         watch: WatchCondition | None = None,
         v1: bool = True,
@@ -157,7 +157,7 @@ class Read:
             options: The consistency mode and the blocking parameters.
             build_response: Reads the store, given the options that were applied. If it returns a
                 ``Response``, that is sent unchanged. If it returns another operation, or steps that
-                prepare one, that is executed.
+                prepare one, that is executed. Steps may also build a ``Response``.
             watch: The change to wait for first, or None for a read that does not block.
             v1: Whether to use Consul's error format and read headers.
         """

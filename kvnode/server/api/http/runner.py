@@ -524,7 +524,7 @@ class Runner:
                 self.start(result, respond, None, caller)
                 return
             else:
-                self._long_responses.begin(self._preparing(result, read.v1, respond, caller))
+                self._long_responses.begin(self._preparing(result, read, respond, caller))
                 return
         except PermissionDenied as denied:
             if options.consistency in (_STALE, Consistency.LOCAL):  # the ACLs may be out of date
@@ -538,14 +538,17 @@ class Runner:
         self._send(read, respond, caller, response)
 
     def _preparing(
-        self, steps: Steps[Operation], v1: bool, respond: Respond, caller: Caller
+        self, steps: Steps[Operation | Response], read: Read, respond: Respond, caller: Caller
     ) -> Steps[None]:
-        """Prepare an operation in steps, and start it."""
+        """Prepare an operation or a response in steps, and start or send it."""
         try:
-            operation = yield from steps
-            self.start(operation, respond, None, caller)
+            result = yield from steps
+            if isinstance(result, Response):
+                self._send(read, respond, caller, result)
+            else:
+                self.start(result, respond, None, caller)
         except Exception as failure:  # noqa: BLE001  # any error becomes the response
-            respond(errors.error_response(failure, v1=v1, write=False))
+            respond(errors.error_response(failure, v1=read.v1, write=False))
 
     def _send(self, read: Read, respond: Respond, caller: Caller, response: Response) -> None:
         """Respond to a read, or repeat it later if there is no memory for its response."""

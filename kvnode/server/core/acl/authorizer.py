@@ -156,6 +156,18 @@ class Authorizer:
                     return False
         return found is not None or self._default(resource, access, prefix, below=True)
 
+    def writable_below(self, prefix: bytes) -> dict[bytes, bool]:
+        """Return by longest prefix whether the keys under a prefix may all be written."""
+        names, writable = self._names.get("key") or _ResourceRules(), {}
+        for name in (prefix, *names.prefixes):
+            if name.startswith(prefix):
+                found = names.find_prefix(name)
+                writable[name] = self._default_allow if found is None else found >= Access.WRITE
+        for name, granted in names.exact.items():
+            if granted < Access.WRITE and name.startswith(prefix):
+                writable[name] = False
+        return writable
+
     def allows_any(self, resource: str, access: Access, prefix: bytes = b"") -> bool:
         """Whether ``access`` is allowed for at least one name that starts with ``prefix``."""
         names = self._names.get(resource) or _ResourceRules()

@@ -8,9 +8,10 @@
 - The copy of a sensitive key is sensitive.
 """
 
+from kvnode.common.scheduling.steps import finish
 from kvnode.server.core.features import Feature
 from kvnode.server.core.store.client_limits import read_client_limits
-from kvnode.server.core.store.commands.applied import RecordApply, overlapping, read_rows
+from kvnode.server.core.store.commands.applied import RecordApply, decoding, read_rows
 from kvnode.server.core.store.commands.base import Command
 from kvnode.server.core.store.commands.client_limit import SetClientLimit
 from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet
@@ -51,7 +52,7 @@ class Quotas(Workload):
         if node.level >= Feature.APPLIED_KEYS.level:
             prefix = rng.choice((_ROOT, folder))
             keys = ((key[len(prefix) :], rng.randrange(3)),) * rng.randrange(3)
-            choices.append(RecordApply(prefix, keys))
+            choices.append(RecordApply(prefix, keys, ((b"", True), (b"a/", rng.random() < 0.5))))
         if node.level >= Feature.QUOTAS.level:
             limits = rng.choice((None, 2, 5)), rng.choice((None, 60, 150))
             choices.append(SetQuota(rng.choice((_ROOT, folder)), *limits))
@@ -76,7 +77,7 @@ class Quotas(Workload):
                     raise Violation(f"{command} at {index} did not mark {copy}")
         if isinstance(command, RecordApply) and value is True:
             name, applied_at = command.keys[0]
-            folders = overlapping(read_rows(engine), b"")
+            folders = [finish(decoding(*row)) for row in read_rows(engine).items()]
             holders = [each.prefix for each in folders if command.prefix + name in each.keys]
             if holders != [command.prefix] * bool(applied_at):
                 raise Violation(f"after {command} at {index}, the key is in {holders}")

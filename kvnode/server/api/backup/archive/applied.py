@@ -6,8 +6,9 @@ from kvnode.server.core.store.commands.applied import (
     BYTES_MAX,
     FOLDER_BYTES_MAX,
     FOLDERS_MAX,
-    decode_folder,
+    canonical_row,
     read_rows,
+    row_size,
 )
 from kvnode.server.core.store.encoding.records import APPLIED
 from kvnode.server.core.store.engine import Row
@@ -24,14 +25,14 @@ def archived_applies(header: Fields) -> tuple[Row, ...]:
     """Return the rows of a header in order, or raise ``BadArchive``."""
     folders = list_field(extra(header), b"Applied")
     try:
-        sizes = [1 + len(prefix) + len(record) for prefix, record in folders]
+        sizes = [row_size(APPLIED + prefix, record) for prefix, record in folders]
         if (
             len(sizes) > FOLDERS_MAX
             or sum(sizes) > BYTES_MAX
             or max([0, *sizes]) > FOLDER_BYTES_MAX
         ):
             raise BadArchive("the archive's record of applies is too large")
-        rows = dict(decode_folder(APPLIED + prefix, record).row() for prefix, record in folders)
+        rows = dict(canonical_row(APPLIED + prefix, record) for prefix, record in folders)
     except (TypeError, ValueError, CorruptLog) as error:
         raise BadArchive("the archive's record of applies is not readable") from error
     return tuple(sorted(rows.items()))

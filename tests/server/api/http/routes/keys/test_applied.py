@@ -1,10 +1,13 @@
 """``/applied``: the record of the last applies."""
 
 import json
+from collections.abc import Iterator
 
 import pytest
 
 from kvnode.client import KvnodeClient
+from kvnode.server.api.http.routes.keys import applied as route
+from kvnode.server.core.store.commands import applied
 from kvnode.server.core.store.commands.applied import FOLDERS_MAX, RecordApply
 from tests.support.replicas import ObservedReplica
 from tests.support.server import HttpNode, Start
@@ -32,7 +35,7 @@ async def test_token_reads_and_records_only_its_own_keys(start: Start) -> None:
         assert await record(node, "a/", keys, token=token) == 403
     assert await read(node, token=token) == {
         "IsEnabled": True,
-        "Folders": {"a/": 1},
+        "Folders": {"a/": {"a/": 1}},
         "Keys": {"a/x": 2},
     }
     assert (await node.request("GET", "/applied/a/vault/", token=token)).status == 403
@@ -68,6 +71,52 @@ async def test_folder_that_outgrows_its_limit_loses_its_record(node: HttpNode) -
     for letter, folders in (("x", ["a/", "b/"]), ("y", ["b/"])):
         await record(node, "a/", {f"{number}{letter * 4000}": 1 for number in range(100)})
         assert list((await read(node))["Folders"]) == folders
+
+
+@pytest.mark.parametrize("loss", ["evicted", "too large", "forgotten"])
+async def test_folders_do_not_cover_lost_keys(
+    node: HttpNode, monkeypatch: pytest.MonkeyPatch, loss: str
+) -> None:
+    monkeypatch.setattr(applied, "FOLDERS_MAX", 3)
+    for prefix in ("a/b/", "a/", "c/"):
+        await record(node, prefix, {"x": 1})
+    assert (await read(node))["Folders"]["a/"] == {"a/": 1}
+    large = {f"{number}{'y' * 4000}": 1 for number in range(140)}
+    await record(
+        node,
+        *{"evicted": ("d/", {"x": 1}), "too large": ("a/b/", large), "forgotten": ("a/b/", {})}[
+            loss
+        ],
+    )
+    folders, lost_at = (await read(node))["Folders"], node.replica.store.meta.applied_index
+    assert (folders["a/"], folders["c/"], "a/b/" in folders) == ({}, {"c/": 1}, False)
+    await record(node, "a/", {"x": 1})
+    assert (await read(node))["Folders"]["a/"] == {"a/": lost_at}
+
+
+async def test_long_prefix_counts_for_each_key(node: HttpNode) -> None:
+    for prefix in ("a/", "b" * 4000):
+        await record(node, prefix, dict.fromkeys(map(str, range(200)), 1))
+    assert list((await read(node))["Folders"]) == ["a/"]
+
+
+async def test_only_affected_folders_are_decoded_and_in_steps(
+    node: HttpNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await record(node, "big/", dict.fromkeys(map(str, range(500)), 1))
+    decoding, steps = applied.decoding, []
+
+    def counting(raw: bytes, encoded: bytes) -> Iterator[None]:
+        steps.append((raw[1:], sum(1 for _ in decoding(raw, encoded))))
+        return decoding(raw, encoded)
+
+    for module in (applied, route):
+        monkeypatch.setattr(module, "decoding", counting)
+    await record(node, "", {"small": 1})
+    assert (await read(node, "small"))["Keys"] == {"small": 1}
+    assert steps == [(b"", 2)]
+    assert len((await read(node))["Keys"]) == 501
+    assert steps[-1] == (b"big/", 501)
 
 
 async def test_cluster_before_finalization_keeps_no_record(start: Start) -> None:
