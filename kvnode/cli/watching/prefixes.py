@@ -6,15 +6,19 @@ never selects ``shop-prod/`` or ``shopping/``. Folder markers, the empty keys th
 omitted, and so are the markers of ``lock --once-per``.
 """
 
+import re
 from collections.abc import Sequence
+from typing import Final
 
-from kvnode.cli.keys.missing_slash import is_in_other_folder
 from kvnode.cli.streams import print_message
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
 from kvnode.client.run_markers import is_run_marker
 from kvnode.common.formats import Item
 from kvnode.errors import PermissionDenied
+
+_NUMBERED: Final = re.compile(r"[\W_]\d+|\d+([\W_].*)?", re.DOTALL)
+"""The rest of a folder's name that only numbers it, as in ``web-2``, ``web1`` and ``web1.example``."""
 
 
 async def resolve_prefix(
@@ -36,7 +40,7 @@ async def resolve_prefix(
         return folder
     if prefer_folder and name[-1].isalnum() and all(key == name or key[-1] == "/" for key in keys):
         return folder
-    others = [key for key in keys if is_in_other_folder(name, key)]
+    others = [key for key in keys if _is_in_other_folder(name, key)]
     if others and any(_selects(name, key) for key in keys):
         print_message(f"kvnode: warning: {name!r} does not select folders such as {others[0]!r}")
     return name
@@ -61,7 +65,7 @@ def relative_items(prefix: str, pairs: Sequence[KVPair]) -> list[Item]:
         Item(p.key.removeprefix(prefix), p.value, p.flags) for p in pairs if _selects(prefix, p.key)
     ]
     if not items and (
-        other := next((p.key for p in pairs if is_in_other_folder(prefix, p.key)), "")
+        other := next((p.key for p in pairs if _is_in_other_folder(prefix, p.key)), "")
     ):
         is_longer_word = other[len(prefix)].isalnum()
         end = other.index("/", len(prefix)) if is_longer_word else len(prefix)
@@ -75,4 +79,14 @@ def relative_items(prefix: str, pairs: Sequence[KVPair]) -> list[Item]:
 def _selects(prefix: str, key: str) -> bool:
     if not prefix[-1:].isalnum():
         return key.startswith(prefix)
-    return key != prefix and not is_in_other_folder(prefix, key)
+    return key != prefix and not _is_in_other_folder(prefix, key)
+
+
+def _is_in_other_folder(prefix: str, key: str) -> bool:
+    """Whether a key is in a folder whose name continues the prefix with more than a number."""
+    rest, slash, _ = key.removeprefix(prefix).partition("/")
+    if not (slash and prefix[-1:].isalnum()):
+        return False
+    if prefix[-1].isdigit() and rest[:1].isalnum():
+        return len(rest) > 1 or rest.isdigit()  # web1 selects web1a, but not web10 or web1backup
+    return not _NUMBERED.fullmatch(rest)
