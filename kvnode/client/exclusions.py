@@ -84,7 +84,7 @@ class Exclusions:
 
 def _compile(patterns: Iterable[str]) -> re.Pattern[str]:
     """Compile patterns of ``fnmatch``, in which ``**/`` also matches no folder at all."""
-    forms = []
+    forms = list[str]()
     for pattern in patterns:
         first, *others = _ANY_FOLDERS.split(pattern)
         forms += map("".join, product([first], *((part, "*/" + part) for part in others)))
