@@ -11,6 +11,7 @@ from typing import Any, Final
 from kvnode.client.differences import Plan, Source, compare, plan_changes
 from kvnode.client.network.requester import Requester
 from kvnode.client.planning.drift import with_drift
+from kvnode.client.planning.live_markers import describe_lost_marker
 from kvnode.client.planning.prefixes import (
     NEIGHBORS_MAX,
     describe_joined_names,
@@ -186,13 +187,18 @@ async def transfer_doubts(
     requester: Requester, verb: str, source: str, target: str, *, recurse: bool, overwrite: bool
 ) -> list[str]:
     """Return the doubts about a copy or a move."""
+    doubts = [
+        await describe_lost_marker(
+            requester, verb, source, target, recurse=recurse, overwrite=overwrite
+        )
+    ]
     if not recurse:
         name = source.rpartition("/")[2]
         doubt = (
             f"the target is the key {target} itself; write {target}{name} for a key in that folder"
         )
-        return [doubt] if name and target.endswith("/") else []
-    doubts = [describe_joined_names(target, ["NAME"])] if source.endswith("/") else []
+        return list(filter(None, [*doubts, doubt if name and target.endswith("/") else ""]))
+    doubts += [describe_joined_names(target, ["NAME"])] if source.endswith("/") else []
     with suppress(PermissionDenied):  # the write reports it, if it needs the permission too
         if source[-1:] not in ("", "/"):
             names = await _list_keys(requester, source, separator="/", limit=NEIGHBORS_MAX)

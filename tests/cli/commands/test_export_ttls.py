@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.client import SyncKvnodeClient
+from kvnode.errors import DoubtfulChange
 from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.slow
@@ -116,8 +117,19 @@ def test_live_marker_is_no_difference_and_is_neither_replaced_nor_moved(
     kv, run, client, has_run
 ) -> None:
     assert [has_run(), has_run("b/job")] == [True, True]
+    marker = client.get(MARKER)
     for folder in "ab":
         client.put(f"{folder}/x", "1")
     kv("diff --recurse a/ b/")
     Path("x.j2").write_text("{{ keys('a/')|list }}")
     assert run("render", "x.j2").stdout == "['x']"
+    for line in ("cp --recurse --overwrite b/ a/", "mv --recurse a/ c/", f"mv {MARKER} c"):
+        done = run("kv", *line.split())
+        assert (done.exit_code, f"{MARKER} records" in done.stderr) == (1, True), line
+    with pytest.raises(DoubtfulChange):
+        client.move("a/", "c/", recurse=True)
+    assert client.get(MARKER) == marker
+    kv("cp --recurse a/ c/")
+    kv("cp --recurse --overwrite b/ c/")
+    kv("mv --recurse c/ d/")
+    kv("mv --recurse --force a/ c/")
