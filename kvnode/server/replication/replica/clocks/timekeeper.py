@@ -86,6 +86,10 @@ class Timekeeper:
             if store.applied_index < self._clock.inherited_index:
                 return
             time = self._logged = read_time(store.engine.get)
+            if (
+                not time.marks
+            ):  # a new count begins at the end of the last outage that this node has seen
+                time = time._replace(now=int(min(now - self._clock.resumed_at, IN_USE_S) * SECOND))
             self._time = self._with_saved(time) if self._wall_clock.is_alone else time
             self._offset = self._time.now - self._ran()
             # Otherwise a series of short terms would never date a write.
@@ -112,7 +116,7 @@ class Timekeeper:
         if self.due_in_s < (math.inf if self._is_doubted else IN_USE_S):
             return DUE_S
         in_use_s = min(max(DUE_S, (self._node.settings.history_keep_s or math.inf) / 100), IN_USE_S)
-        return in_use_s if has_changes or self.due_in_s < math.inf else IDLE_S
+        return in_use_s if has_changes else IN_USE_S if self.due_in_s < math.inf else IDLE_S
 
     def _end_round(self, start: tuple[object, float, int, int], earliest: int, latest: int) -> None:
         before, (term, started_at, index, count) = self._time, start
@@ -163,7 +167,7 @@ class Timekeeper:
             if len(fields) == len(ClusterTime._fields):
                 saved = ClusterTime(*fields)
                 is_usable = time.marked_upto <= saved.marked_upto <= self._node.store.data_index
-                return saved if is_usable and saved.now >= time.now else time
+                return saved if is_usable and saved.now >= self._logged.now else time
             if not time.marks:
                 return time._replace(uptime=self._uptime_at_level_8(*fields))
         return time

@@ -568,6 +568,21 @@ def test_keys_expire_before_the_finalization_and_after_a_rollback(count):
     assert later <= expiry(cluster, b"later") <= returned + 50 + LATE_S
 
 
+def test_election_before_the_finalization_gives_a_grace_only_after_an_outage():
+    cluster = released(3)
+    put(cluster, 31, b"overdue")
+    deadline = put(cluster, 80)
+    cluster.run(25)
+    returned = restart_with(cluster, CURRENT)
+    for _ in range(5):
+        cluster.run(9)
+        assert (cluster.world.now < returned + GRACE_S) == bool(
+            cluster.leader().replica.store.get(b"overdue")
+        )
+        cluster.transfer_leadership_to(int(cluster.leader() is cluster.machines[0]))
+    assert deadline <= expiry(cluster) <= deadline + LATE_S
+
+
 def test_short_runs_of_a_lone_node_add_up_before_the_finalization():
     """The key's stamp is so far behind that it lies in the time for which the last release ran."""
     cluster = released(1)
