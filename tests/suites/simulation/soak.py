@@ -16,10 +16,12 @@ import time
 from collections import Counter
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count, islice
 from typing import NamedTuple
 
 from tests.suites.simulation.cluster import run_seed
+from tests.suites.simulation.swarm import for_clocks
 
 FAILURES_MAX = 3
 """Stop after this many failures, because further ones usually have the same cause."""
@@ -85,10 +87,10 @@ class Coverage:
         return json.dumps(body, indent=2)
 
 
-def run_one(seed: int) -> Report:
+def run_one(seed: int, *, clocks: bool = False) -> Report:
     """Run one seed. A failure is returned as a string, so that it can be sent between processes."""
     try:
-        outcome = run_seed(seed)
+        outcome = run_seed(seed, swarm=for_clocks(seed) if clocks else None)
     except Exception as error:  # noqa: BLE001  # the seed reproduces any failure
         notes = "\n".join(getattr(error, "__notes__", ()))
         return Report(seed, f"{type(error).__name__}: {error}\n{notes}", {}, 0.0)
@@ -101,13 +103,15 @@ def run_one(seed: int) -> Report:
     return Report(seed, "", {**outcome.notes, **happened}, outcome.seconds)
 
 
-def run_many(seeds: Iterable[int], workers: int | None = None) -> Generator[Report]:
+def run_many(
+    seeds: Iterable[int], workers: int | None = None, *, clocks: bool = False
+) -> Generator[Report]:
     """Run seeds on all cores and yield reports as they finish. Closing the iterator stops the pool."""
     context = multiprocessing.get_context("spawn")
     with context.Pool(workers or os.cpu_count() or 1, gc.set_threshold, GARBAGE) as pool:
         waiting = iter(seeds)
         while batch := list(islice(waiting, 100)):
-            yield from pool.imap_unordered(run_one, batch)
+            yield from pool.imap_unordered(partial(run_one, clocks=clocks), batch)
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -118,12 +122,13 @@ def main(arguments: list[str] | None = None) -> int:
     length.add_argument("--count", type=int, help="number of seeds, however long they take")
     parser.add_argument("--seed", type=int, help="the first seed (default: random)")
     parser.add_argument("--workers", type=int, help="processes (default: one per core)")
+    parser.add_argument("--clocks", action="store_true", help="only expiry under wrong clocks")
     options = parser.parse_args(arguments)
     first = random.SystemRandom().randrange(10**9, 10**12) if options.seed is None else options.seed
     print(f"seeds from {first} on", flush=True)
     deadline = time.monotonic() + 60 * options.minutes if options.count is None else math.inf
     coverage = Coverage()
-    reports = run_many(islice(count(first), options.count), options.workers)
+    reports = run_many(islice(count(first), options.count), options.workers, clocks=options.clocks)
     for report in reports:
         coverage.add(report)
         if report.failure:

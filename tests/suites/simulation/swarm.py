@@ -6,6 +6,7 @@ from kvnode.server.core.feature_levels import LEVEL_FLOOR
 from tests.suites.simulation.workloads.all_workloads import WORKLOADS
 from tests.suites.simulation.workloads.blocking_queries import BlockingQueries
 from tests.suites.simulation.workloads.change_feed import WEEK_S, ChangeFeed
+from tests.suites.simulation.workloads.kv_extensions import KvExtensions
 from tests.suites.simulation.workloads.long_commands import LongCommands
 from tests.suites.simulation.workloads.upgrades import Upgrades
 from tests.support.clock import derive
@@ -237,6 +238,33 @@ def for_leases(seed: int) -> Swarm:
         pace_s=5.0,
         dns=0.0,
         seconds=60.0,
+    )
+
+
+def for_clocks(seed: int) -> Swarm:
+    """Return settings in which keys and old values expire under one wrong clock, elections and outages."""
+    drawn, rng = draw(seed, by_lease=False), derive(seed, "swarm/clocks")
+    size = rng.choice((1, 2, 3, 3, 3, 5))
+    others = ("crash", "crash_all", "pause", "transfer", "cut_isolate", "clock_step", "clock_rate")
+    faults = {fault: 1.0 for fault in others if rng.random() < 0.6} | {"wrong_time": 3.0}
+    workloads = {KvExtensions.name: 5.0, ChangeFeed.name: 1.0}
+    if drawn.release:
+        faults["version"], workloads[Upgrades.name] = 2.0, 0.5
+    return replace(
+        drawn,
+        size=size,
+        machines=size,
+        tick_s=0.05,
+        election_ticks=20,
+        heartbeat_ticks=4,
+        history_keep_s=rng.choice((2.0, 5.0, 10.0)),
+        clients=2,
+        think_s=0.3,
+        pace_s=rng.choice((1.0, 3.0)),
+        faults=faults,
+        dns=0.0,
+        seconds=20.0,
+        workloads=workloads,
     )
 
 

@@ -16,7 +16,7 @@ from kvnode.server.core.feature_levels import LEVEL_FLOOR
 from kvnode.server.core.store.commands.table import DECLARATIONS
 from tests.suites.simulation.cluster import run_seed
 from tests.suites.simulation.nemesis import Nemesis
-from tests.suites.simulation.swarm import USURPERS, Swarm, draw, undisturbed
+from tests.suites.simulation.swarm import USURPERS, Swarm, draw, for_clocks, undisturbed
 from tests.suites.simulation.workloads.all_workloads import WORKLOADS
 from tests.suites.simulation.workloads.base import Workload
 from tests.support.launcher import ROOT
@@ -236,3 +236,8 @@ def _trace_hash(seed: int, hash_seed: str) -> str:
 def test_seed_produces_an_identical_trace(number: int) -> None:
     """The trace must not depend on the iteration order of string sets, which varies by process."""
     assert _trace_hash(BASE_SEED + number, "1") == _trace_hash(BASE_SEED + number, "2")
+
+
+@pytest.mark.gate
+def test_expiry_under_one_wrong_clock() -> None:
+    cover(for_clocks, ["machine frozen", "key expired"], 10)
