@@ -223,6 +223,8 @@ class Plan:
     """Internal: the sensitive marks that the target inherits before the first write."""
     basis: Basis | None = field(default=None, compare=False, repr=False)
     """Internal: the data that ``save_plan`` needs."""
+    sources: tuple[Source, ...] = field(default=(), compare=False, repr=False)
+    """Internal: all keys that were read, under the target's prefix. Displays search them for secrets."""
 
     @property
     def incomplete_prefixes(self) -> Mapping[str, str]:
@@ -327,6 +329,7 @@ def compare(old: Source, new: Source, *, prune: bool = True) -> Plan:
         gaps={old.prefix + name: reason for name, reason in incomplete.items()},
         unchanged=len(names) - len(changes) - len(skipped),
         prefix=old.prefix,
+        sources=(old, replace(new, prefix=old.prefix)),
     )
 
 
@@ -356,6 +359,7 @@ def plan_changes(present: Source, source: Source, *, prune: bool, exclude: Itera
     prefix = present.prefix
     names = (*present.pairs, *source.pairs, *source.missing, *filter(None, source.gaps))
     exclusions = Exclusions.of(exclude, prefix, source.prefix, [prefix + name for name in names])
+    sources = (present, replace(source, prefix=prefix))
     present, source = present.without(exclusions, prefix), source.without(exclusions, prefix)
     plan = without_locks(compare(present, source, prune=prune))
     skipped = {  # a lock is left alone in any case, so its unknown past is not a doubt
@@ -387,6 +391,7 @@ def plan_changes(present: Source, source: Source, *, prune: bool, exclude: Itera
         hazards=hazards,
         marks=marks,
         basis=basis,
+        sources=sources,
     )
 
 

@@ -160,6 +160,7 @@ class SavedPlanWriter:
             unchanged=unchanged,
             marks=Marks(frozenset(saved.marks)),
             prefix=saved.prefix,
+            sources=(source,),
         )
 
     async def _deleted_additions(self) -> tuple[set[str], set[str]]:

@@ -1,6 +1,7 @@
 """``kvnode kv grep``: searches the names and values of keys."""
 
 import re
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import asdict
 from typing import Annotated, Literal
@@ -8,10 +9,11 @@ from typing import Annotated, Literal
 import typer
 
 from kvnode.cli.connection import ClusterAccess
-from kvnode.cli.keys.masking import MASK, Masking, ShowSensitive
+from kvnode.cli.keys.masking import CONTAINS_SECRET, MASK, Masking, ShowSensitive
 from kvnode.cli.output import Output, OutputOption, emit_json, emit_lines, fail, print_message
 from kvnode.client import KeyMatch, KvnodeClient
 from kvnode.client.routes import Consistency
+from kvnode.common.contained_values import ContainedValues
 from kvnode.common.sensitive import NO_MARKS
 
 _PAGE_KEYS = 1000
@@ -54,15 +56,23 @@ def grep(
     documents: list[object] = []
     consistency: Consistency = "stale" if stale else "default"
     masking = Masking(show_sensitive=show_sensitive or list_keys, consistency=consistency)
+    secrets = ContainedValues()
+    pending: deque[tuple[KeyMatch, str, str]] = deque()
 
-    def show(match: KeyMatch, name: str, *, is_masked: bool) -> None:
+    def show_pending() -> None:
+        while pending:
+            show(*pending.popleft())
+
+    def show(match: KeyMatch, name: str, mask: str) -> None:
+        if not mask and any(map(secrets.occur_in, _texts(match))):
+            mask = f"({CONTAINS_SECRET})"
         if output is Output.text:
-            emit_lines([name] if list_keys else _lines(match, name, is_masked=is_masked))
+            emit_lines([name] if list_keys else _lines(match, name, mask))
         elif list_keys:
             documents.append(name)
         else:
             earlier = {"earlier": name != match.key} if history else {}
-            masked = {"lines": [], "sensitive": True} if is_masked else {}
+            masked = {"lines": [], "sensitive": True} if mask else {}
             documents.append(asdict(match) | earlier | masked)
 
     async def search(client: KvnodeClient, *, is_earlier: bool) -> bool:
@@ -77,28 +87,41 @@ def grep(
                 name = f"{each.key}@{each.modify_index}" if is_earlier else each.key
                 if matches := each.name_matches or bool(each.lines):
                     is_found = True
-                    show(each, name, is_masked=marks.covers(each.key))
+                    mask = MASK * marks.covers(each.key)
+                    pending.append((each, name, mask))
+                    for text in _texts(each) if mask else ():
+                        secrets.add(text)
                 if not each.complete and not (list_keys and matches):
                     _warn(each, name)
+            if page.items and not marks.names:  # otherwise, a later page may have a secret
+                show_pending()
             if (after := page.next_after) is None:
                 return is_found
 
-    is_found = cluster.call(lambda kv: search(kv, is_earlier=False))
-    if history:
-        is_found |= cluster.call(lambda kv: search(kv, is_earlier=True))
+    try:
+        is_found = cluster.call(lambda kv: search(kv, is_earlier=False))
+        if history:
+            is_found |= cluster.call(lambda kv: search(kv, is_earlier=True))
+    finally:
+        show_pending()
     if output is Output.json:
         emit_json(documents)
     if not is_found:
         fail(f"no match under {prefix}" if prefix else "no match")
 
 
-def _lines(match: KeyMatch, name: str, *, is_masked: bool) -> Iterator[str]:
+def _texts(match: KeyMatch) -> list[bytes]:
+    """Return the matching lines without the ellipses that mark a truncation."""
+    return [line.text.strip("…").encode(errors="replace") for line in match.lines]
+
+
+def _lines(match: KeyMatch, name: str, mask: str) -> Iterator[str]:
     if match.name_matches:
         yield name
-    if not is_masked:
+    if not mask:
         yield from (f"{name}:{line.number}:{line.text}" for line in match.lines)
     elif match.lines:
-        yield f"{name}:{MASK}"
+        yield f"{name}:{mask}"
 
 
 def _warn(found: KeyMatch, name: str) -> None:

@@ -1,6 +1,7 @@
 """Keeps sensitive values out of what commands display. Commands that deliver values do not use it."""
 
 from dataclasses import dataclass
+from itertools import chain
 from typing import Annotated, Any, Final
 
 import typer
@@ -10,10 +11,12 @@ from kvnode.cli.hints import warn
 from kvnode.client import KvnodeClient, KVPair, Plan
 from kvnode.client.routes import Consistency
 from kvnode.client.sensitive import read_marks
+from kvnode.common.contained_values import ContainedValues
 from kvnode.common.sensitive import EVERYTHING, NO_MARKS, Marks
 from kvnode.errors import KvnodeError
 
 MASK: Final = "(sensitive)"
+CONTAINS_SECRET: Final = "masked because it contains the value of a sensitive key"
 ShowSensitive = Annotated[
     bool, typer.Option("--show-sensitive", help="Also print the values of sensitive keys.")
 ]
@@ -65,10 +68,30 @@ class ShowValues:
         """Return the marks that mask a plan's values, or None if it is shown without any."""
         if self.sensitive:
             return NO_MARKS
-        return await Masking(show_sensitive=False).read(kv) | plan.marks if self.plain else None
+        if not self.plain:
+            return None
+        marks = await Masking(show_sensitive=False).read(kv) | plan.marks
+        for source in plan.sources:  # an excluded key passes on no mark, but is still a secret
+            marks |= (source.marks or NO_MARKS).moved("", source.prefix)
+        return marks
 
 
 NO_VALUES: Final = ShowValues()
+
+
+def keys_with_secrets(plan: Plan, marks: Marks) -> set[str]:
+    """Return the unmarked keys of a plan whose old or new value contains a sensitive one that it knows."""
+    changed = [
+        (key, pair) for key, *sides in plan.changes + plan.conflicts for pair in sides if pair
+    ]
+    read = (
+        (each.prefix + name, pair) for each in plan.sources for name, pair in each.pairs.items()
+    )
+    secrets = ContainedValues()
+    for key, pair in chain(changed, read) if marks.names else ():
+        if marks.covers(key):
+            secrets.add(pair.value)
+    return {key for key, pair in changed if not marks.covers(key) and secrets.occur_in(pair.value)}
 
 
 def shown_document(pair: KVPair | None, *, is_masked: bool) -> Any:

@@ -14,7 +14,7 @@ from kvnode.cli.hints import hint, hint_fields, hint_undo, warn
 from kvnode.cli.keys.drift import DRIFT_UNKNOWN, describe_drift, drift_document
 from kvnode.cli.keys.effects import undoable_writes
 from kvnode.cli.keys.line_diff import unified_lines
-from kvnode.cli.keys.masking import ShowValues, shown_document
+from kvnode.cli.keys.masking import CONTAINS_SECRET, ShowValues, keys_with_secrets, shown_document
 from kvnode.cli.keys.undo_hint import print_undo_hint, undo_command, undo_of
 from kvnode.cli.output import Output, emit_json, emit_lines, fail, print_message
 from kvnode.cli.progress import progress
@@ -23,7 +23,7 @@ from kvnode.client import Applied, KVPair, Plan
 from kvnode.client.differences import CHANGED_AGAIN, EXPIRED, OnConflict
 from kvnode.client.planning.prefixes import describe_neighbor
 from kvnode.client.planning.saved import SavedPlan
-from kvnode.common.sensitive import Marks
+from kvnode.common.sensitive import NO_MARKS, Marks
 from kvnode.errors import Conflict
 
 INCOMPLETE: Final = 3
@@ -53,7 +53,7 @@ ChoiceOption = Annotated[
 
 
 def diff_lines(
-    before: KVPair | None, after: KVPair | None, names: list[str], *, is_masked: bool
+    before: KVPair | None, after: KVPair | None, names: list[str], *, is_masked: bool, why: str = ""
 ) -> Iterator[str]:
     """Yield a unified diff. Control characters are escaped, so that a value cannot drive the terminal."""
     names = [_escaped(name) for name in names]
@@ -61,7 +61,7 @@ def diff_lines(
     if before and after and before.flags != after.flags:
         yield f"flags: {before.flags} -> {after.flags}\n"
     if is_masked and (old != new or before is None or after is None):
-        yield "(sensitive value changed)\n" if before and after else "(sensitive value)\n"
+        yield f"(sensitive value{' changed' if before and after else ''}{why})\n"
         return
     if old == new:
         if before is None or after is None:
@@ -84,13 +84,13 @@ def _escaped(line: str) -> str:
     return "".join(c if c.isprintable() or c == "\t" else repr(c)[1:-1] for c in line)
 
 
-def _details(old: KVPair | None, new: KVPair | None, *, is_masked: bool) -> Iterator[str]:
+def _details(old: KVPair | None, new: KVPair | None, *, is_masked: bool, why: str) -> Iterator[str]:
     """Yield the lines that show how the flags, the TTL and the value of a key differ."""
     for name in ("flags", "ttl"):
         before, after = (getattr(pair, name, None) or "none" for pair in (old, new))
         if before != after and new is not None:
             yield f"{name}: {before} -> {after}\n"
-    lines = list(diff_lines(old, new, ["old", "new"], is_masked=is_masked))
+    lines = list(diff_lines(old, new, ["old", "new"], is_masked=is_masked, why=why))
     lines = lines[bool(old and new and old.flags != new.flags) :]
     lines = lines[2:] if lines[:1] == ["--- old\n"] else lines
     is_short = sum(line.startswith("@@") for line in lines) == 1
@@ -105,10 +105,12 @@ def _signs(plan: Plan) -> dict[str, str]:
 def _change_lines(plan: Plan, marks: Marks | None) -> Iterator[str]:
     signs = _signs(plan)
     drift = {each.key: f"  # drift: {describe_drift(each)}" for each in plan.drift}
+    with_secrets = keys_with_secrets(plan, marks or NO_MARKS)
     for key, old, new in sorted(plan.changes + plan.conflicts):
         yield f"{signs[key]} {key}{drift.get(key, '')}"
         if marks is not None:
-            details = _details(old, new, is_masked=marks.covers(key))
+            why = f"; {CONTAINS_SECRET}" * (key in with_secrets)
+            details = _details(old, new, is_masked=marks.covers(key) or bool(why), why=why)
             yield from ("    " + line.removesuffix("\n") for line in details)
 
 
@@ -131,10 +133,11 @@ def print_changes(plan: Plan, output: Output, marks: Marks | None, /, **facts: o
     }
     result["same"] = plan.unchanged
     if marks is not None:
+        masked = keys_with_secrets(plan, marks) | set(filter(marks.covers, signs))
         result["values"] = {
             key: {
-                "old": shown_document(old, is_masked=marks.covers(key)),
-                "new": shown_document(new, is_masked=marks.covers(key)),
+                "old": shown_document(old, is_masked=key in masked),
+                "new": shown_document(new, is_masked=key in masked),
             }
             for key, old, new in changes
         }

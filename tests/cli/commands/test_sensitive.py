@@ -263,3 +263,40 @@ def test_everything_is_masked_if_the_marks_cannot_be_read(tmp_path: Path) -> Non
         assert "marks of the source cannot be read" in kv("import --from s/ --prefix t/").stderr
         assert kv("get t/pw").exit_code == 1
         assert kv("import --from s/ --prefix t/ --force").exit_code == 0
+
+
+@pytest.mark.parametrize(
+    ("line", "code"),
+    [
+        ("import --prefix s/ --dry-run --show-values pw=tigerfish3 a=x:tigerfish3@db pwd=plain", 0),
+        ("import --prefix s/ --dry-run --show-values pw=tigerfish2 a=none pwd=plain", 0),
+        ("import --prefix s/ --exclude pw --dry-run --show-values a=none pwd=plain", 0),
+        ("import --from s/ --prefix t/ --exclude pw --dry-run --show-values", 0),
+        ("cp --recurse s/ t/ --dry-run --show-values", 0),
+        ("delete --recurse s/ --dry-run --show-values", 0),
+        ("diff --recurse s/ t/", 1),
+        ("grep fish s/", 0),
+    ],
+)
+def test_value_that_contains_a_sensitive_one_is_masked(kv: Run, line: str, code: int) -> None:
+    kv("put s/a mysql://root:tigerfish2@db")
+    text = kv(line, code)
+    assert text.count("because it contains the value of a sensitive key") == 1
+    for shown in (text, kv(f"{line} -o json", code)):
+        assert (is_masked(shown), "plain" in shown) == (True, True), shown
+    assert "root:tigerfish2" in kv(f"{line} --show-sensitive", code)
+
+
+def test_saved_plan_and_search_mask_an_unchanged_or_earlier_secret(kv: Run, tmp_path: Path) -> None:
+    plan = tmp_path / "plan"
+    review = kv(f"import --prefix s/ --show-values --out {plan} a=root:tigerfish2@db")
+    assert is_masked(review)
+    assert kv(f"apply {plan} --dry-run --show-values") in review
+    kv("put s/a root:tigerfish1@db")
+    assert is_masked(kv("grep --history tigerfish1 s/"))
+
+
+@pytest.mark.parametrize("common", ["true", "localhost"])
+def test_short_or_common_sensitive_value_masks_no_other(kv: Run, common: str) -> None:
+    shown = kv(f"import --prefix s/ --dry-run --show-values pw={common} a=x:{common}")
+    assert f"+x:{common}" in shown

@@ -18,9 +18,9 @@ from collections.abc import Callable, Iterable
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
+from kvnode.common.contained_values import ContainedValues
 from kvnode.common.scheduling.steps import Steps
 from kvnode.server.core.store.commands.purge import PurgeHistory
-from kvnode.server.core.store.contained_values import ContainedValues
 from kvnode.server.core.store.encoding.records import (
     KV,
     Cause,

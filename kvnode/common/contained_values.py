@@ -1,4 +1,4 @@
-"""Finds erased values inside other values, such as a password in a URL. It holds hashes, not the values."""
+"""Finds secrets inside other values, such as a password in a URL. It holds hashes, not the values."""
 
 import json
 import re
@@ -6,7 +6,7 @@ from hashlib import blake2b
 from typing import Final
 from urllib.parse import quote_from_bytes
 
-from kvnode.common.scheduling.steps import Steps
+from kvnode.common.scheduling.steps import Steps, finish
 
 _HEAD_BYTES: Final = 6
 """Shorter values, such as ``true`` or a port, occur everywhere."""
@@ -68,6 +68,10 @@ class ContainedValues:
                     yield
             yield
         return False
+
+    def occur_in(self, text: bytes) -> bool:
+        """Like ``are_in``, but without pausing."""
+        return self.may_be_in(text) and finish(self.are_in(text))
 
     def _is_at(self, text: bytes, start: int, end: int) -> bool:
         if (end - start, text[end - _HEAD_BYTES : end]) not in self._tails:
