@@ -6,8 +6,9 @@ from datetime import datetime
 from typing import Any
 
 from kvnode.cli.concurrency import map_concurrently
+from kvnode.cli.hints import hint
 from kvnode.client import KvnodeClient
-from kvnode.errors import BadRequest
+from kvnode.errors import BadRequest, PermissionDenied
 
 
 def author_label(accessor: str, person: str, names: Mapping[str, str]) -> str:
@@ -32,18 +33,28 @@ async def _deleted_tokens(kv: KvnodeClient, name: str) -> list[dict[str, Any]]:
     return [change["Old"] for change in found["Changes"] if not change["New"]]
 
 
-async def author_names(kv: KvnodeClient, accessors: Iterable[str]) -> dict[str, str]:
-    """Return the descriptions of the tokens that the caller may read, including deleted ones."""
+async def author_names(
+    kv: KvnodeClient, accessors: Iterable[str], *, explains: bool = False
+) -> dict[str, str]:
+    """Return the descriptions of the tokens that the caller may read, including deleted ones.
+
+    With ``explains``, a hint names the permission if the caller lacks it.
+    """
 
     async def read(accessor: str) -> None:
-        with suppress(BadRequest):
+        try:
             token = await kv.acl_get("token", accessor)
             tokens.extend([token] if token else await _deleted_tokens(kv, accessor))
+        except BadRequest as error:
+            errors.append(error)
 
     tokens = []
+    errors: list[BadRequest] = []
     with suppress(BadRequest):
         tokens.append(await kv.acl_self())
     await map_concurrently(read, set(accessors) - {token.get("AccessorID") for token in tokens})
+    if explains and any(isinstance(each, PermissionDenied) and each.permission for each in errors):
+        hint('authors are shown by accessor ID; a token with acl = "read" sees their descriptions')
     return {
         token["AccessorID"]: token["Description"] for token in tokens if token.get("Description")
     }

@@ -120,7 +120,8 @@ async def _last_changes(
         for key in keys:
             if newest := (await kv.history(key, limit=1)).revisions:
                 revisions[key] = newest[0]
-        names = await author_names(kv, {each.author for each in revisions.values()} - {""})
+        accessors = {each.author for each in revisions.values() if not each.author_name} - {""}
+        names = await author_names(kv, accessors, explains=True)
     return revisions, names
 
 

@@ -12,8 +12,8 @@ DRIFT_UNKNOWN: Final = "drift is unknown, because the cluster has no record of a
 
 async def with_authors(kv: KvnodeClient, plan: Plan) -> Plan:
     """Return a plan in whose drift ``author`` is the label to display."""
-    accessors = {each.author for each in plan.drift} - {""}
-    names = await author_names(kv, accessors) if accessors else {}
+    accessors = {each.author for each in plan.drift if not each.author_name} - {""}
+    names = await author_names(kv, accessors, explains=True) if accessors else {}
     drift = (
         replace(each, author=author_label(each.author, each.author_name, names))
         for each in plan.drift

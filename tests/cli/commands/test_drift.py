@@ -118,3 +118,16 @@ def test_check_tells_whether_the_keys_match_the_files(admin: Admin) -> None:
     assert "- drift/off  # drift: added" in admin(check, 4).stdout
     admin(f"kv import --prefix drift/ --check {VALUES}", token=narrow)
     assert "drift/off" in admin("kv list drift/").stdout
+
+
+@pytest.mark.parametrize("may_read", [False, True])
+def test_hint_names_the_permission_that_shows_authors(admin: Admin, may_read: bool) -> None:
+    rules = 'key_prefix "drift/" { policy = "read" }' + ' acl = "read"' * may_read
+    reader = token(admin, f"ci-{may_read}", rules)
+    writer = token(admin, f"Bob-{may_read}", 'key_prefix "drift/" { policy = "write" }')
+    admin(f"{FILES} {VALUES}")
+    admin("kv put drift/pool 50", token=writer)
+    admin("kv put drift/port 2")
+    planned = admin(f"{FILES} --out a.plan {VALUES}", token=reader)
+    assert ("by Bob" in planned.stdout) == may_read
+    assert planned.stderr.count('acl = "read"') == (not may_read)
