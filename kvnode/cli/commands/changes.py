@@ -136,9 +136,12 @@ def purge(
 def _remaining(purged: Purged) -> Iterator[str]:
     """Describe where the erased values remain, and what to do about each."""
     for key in purged.still_current:
-        yield f"{key} still has such a value in its current one; overwrite or delete it, then purge it"
+        yield (
+            f"the current value of {key} equals or contains one of the erased values; "
+            "only if that one is the secret, overwrite or delete the key, then purge it"
+        )
     for key in purged.still_in_history:
-        yield f"{key} still has such a value in its history; purge it too"
+        yield f"an earlier value of {key} equals or contains one of the erased values; purge it too"
     if purged.is_truncated:
         yield "further keys are not listed"
     if purged.still_hidden:

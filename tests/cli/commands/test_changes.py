@@ -161,7 +161,10 @@ def test_purge_follows_a_move_and_names_the_keys_that_keep_the_value(run: Run) -
     assert purged.exit_code == 3
     assert purged.stderr.splitlines() == [
         "purged 2 earlier values of renamed/pw, also under the moved names former/pw; current values stay",
-        "spare still has such a value in its current one; overwrite or delete it, then purge it",
+        (
+            "the current value of spare equals or contains one of the erased values; "
+            "only if that one is the secret, overwrite or delete the key, then purge it"
+        ),
     ]
     assert "swordfish" not in run("kv", "history", "former/pw").stdout
     run("kv", "delete", "spare")

@@ -194,7 +194,7 @@ def test_grep_finds_earlier_values_and_purge_finds_the_url(kv: Run) -> None:
     current, earlier = kv("grep -l --history hunter22 s/").split()
     key, _, index = earlier.partition("@")
     assert (current, kv(f"get {key} --as-of {index}")) == ("s/url", "hunter22")
-    assert "s/url still has such a value" in kv("purge s/leak", 3)
+    assert "the current value of s/url equals or contains" in kv("purge s/leak", 3)
     kv("delete s/url")
     kv("purge s/url")
     kv("grep --history hunter22 s/", 1)
