@@ -1,14 +1,17 @@
 """``kvnode kv sensitive``: marks the keys whose values are not displayed."""
 
+from contextlib import suppress
 from typing import Annotated
 
 import typer
 
 from kvnode.cli.connection import ClusterAccess
+from kvnode.cli.formatting import counted_keys
 from kvnode.cli.output import Output, OutputOption, emit_json, emit_lines, finish, finish_effect
 from kvnode.client.planning.former_names import mark_former_names
 from kvnode.client.sensitive import write_mark
 from kvnode.common.sensitive import Marks
+from kvnode.errors import KvnodeError
 
 app = typer.Typer(
     help="Keep values out of plans, diffs, histories, searches and the web UI.",
@@ -31,10 +34,12 @@ def add(cluster: ClusterAccess, name: _Name, output: OutputOption = Output.text)
     is_new = cluster.call(lambda kv: write_mark(kv.requester, "PUT", name))
     former = cluster.call(lambda kv: mark_former_names(kv.requester, name))
     also = f", also under the former names {', '.join(former)}" if former else ""
-    done = f"marked {name} as sensitive{also}"
-    finish_effect(
-        output, is_new or bool(former), done, f"{name} is marked", name=name, former=former
-    )
+    count, covers = None, ""
+    with suppress(KvnodeError):  # the mark is stored, even if the token may not list keys
+        count = sum(map(Marks(frozenset({name})).covers, cluster.call(lambda kv: kv.keys(name))))
+        covers = f"; it covers {counted_keys(count) if count else 'no key yet'}"
+    done, known = f"marked {name} as sensitive{also}{covers}", f"{name} is marked{covers}"
+    finish_effect(output, is_new or bool(former), done, known, name=name, former=former, keys=count)
 
 
 @app.command("list")

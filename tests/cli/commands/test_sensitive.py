@@ -300,3 +300,9 @@ def test_saved_plan_and_search_mask_an_unchanged_or_earlier_secret(kv: Run, tmp_
 def test_short_or_common_sensitive_value_masks_no_other(kv: Run, common: str) -> None:
     shown = kv(f"import --prefix s/ --dry-run --show-values pw={common} a=x:{common}")
     assert f"+x:{common}" in shown
+
+
+def test_new_mark_reports_how_many_keys_it_covers(kv: Run) -> None:
+    assert "covers no key yet" in kv("sensitive add s/p")
+    assert "covers 1 key" in kv("sensitive add s/pw")
+    assert json.loads(kv("sensitive add s/ -o json"))["keys"] == 2
