@@ -223,6 +223,8 @@ class Plan:
     """Internal: the sensitive marks that the target inherits before the first write."""
     basis: Basis | None = field(default=None, compare=False, repr=False)
     """Internal: the data that ``save_plan`` needs."""
+    empty_inputs: tuple[str, ...] = ()
+    """Internal: the names of the inputs that have no keys."""
     sources: tuple[Source, ...] = field(default=(), compare=False, repr=False)
     """Internal: all keys that were read, under the target's prefix. Displays search them for secrets."""
 

@@ -358,6 +358,7 @@ def import_(
         keys = replace(keys, prefix=location.prefix, lists=None)
         if prune and not whole_store:
             _check_pruning(list(keys.pairs), prefix, origin)
+        job = replace(job, empty_inputs=() if keys.pairs else (source,))
         plan = job.plan(keys, prefix)
         _check_names(key for key, _, new in plan.changes if new)
         _check_sizes(cluster, {key: len(new.value) for key, _, new in plan.changes if new})
@@ -383,6 +384,7 @@ def import_(
     lists = list_keys([items for _, items in inputs])
     origin = _as_origin(exports[0]) if exports else ""
     unknown = unknown_ttls(items for _, items in inputs)
+    job = replace(job, empty_inputs=tuple(given for given, items in inputs if not items))
     job.store(combined, prefix, lists=lists, origin=origin, unknown=unknown)
 
 
@@ -415,6 +417,7 @@ class Import:
     out: str = ""
     check: bool = False
     ttl_keys: TtlKeys = TtlKeys.keep
+    empty_inputs: tuple[str, ...] = ()
     writes_all: bool = False
     """Whether to write even the ``kept_keys``, as Consul does."""
 
@@ -492,7 +495,7 @@ class Import:
                 "a quota was not checked, because the token cannot read all keys that count toward it"
             )
         if self.out:
-            self._save(plan)
+            self._save(replace(plan, empty_inputs=self.empty_inputs))
         else:
             print_dry_run(plan, self.output, self._marks(plan))
         if self.check and plan.changes:

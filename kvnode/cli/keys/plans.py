@@ -92,6 +92,7 @@ def _details(old: KVPair | None, new: KVPair | None, *, is_masked: bool, why: st
             yield f"{name}: {before} -> {after}\n"
     lines = list(diff_lines(old, new, ["old", "new"], is_masked=is_masked, why=why))
     lines = lines[bool(old and new and old.flags != new.flags) :]
+    lines = ["(empty)\n"] if lines == ["--- old\n+++ new\n"] else lines
     lines = lines[2:] if lines[:1] == ["--- old\n"] else lines
     is_short = sum(line.startswith("@@") for line in lines) == 1
     yield from lines[is_short:]
@@ -168,7 +169,7 @@ def _summary(plan: Plan) -> str:
     added = sum(change.old is None for change in plan.changes)
     removed = sum(change.new is None for change in plan.changes)
     return (
-        f"would add {added} keys, change {len(plan.changes) - added - removed}, "
+        f"would add {counted_keys(added)}, change {len(plan.changes) - added - removed}, "
         f"remove {removed}; {plan.unchanged} unchanged"
     ) + f"; reverts {counted_keys(len(plan.drift))} changed outside the last apply" * bool(
         plan.drift
@@ -188,6 +189,7 @@ def print_saved(saved: SavedPlan, plan: Plan, output: Output, marks: Marks | Non
         f"excluded {name}{', which matches no key' * (name in saved.unmatched)}"
         for name in saved.excluded
     ]
+    notes += [f"warning: {name} has no keys" for name in saved.empty_inputs]
     notes += [f"marks {name} as sensitive" for name in saved.marks if name]
     notes += [HIDDEN_KEYS_STAY] * saved.is_filtered + [DRIFT_UNKNOWN] * (not plan.is_drift_known)
     notes += [f"would skip {key}: {why}" for key, why in sorted(plan.skipped.items())]

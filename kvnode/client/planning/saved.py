@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from functools import cached_property
 from hashlib import sha256
+from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -74,6 +75,8 @@ class SavedPlan:
     """Whether the plan prunes, and ACLs may have hidden keys from it."""
     marks: list[str] = field(default_factory=list)
     """The sensitive marks that the target inherits."""
+    empty_inputs: list[str] = field(default_factory=list)
+    """The names of the inputs that had no keys."""
 
     @classmethod
     def of(cls, plan: Plan, basis: Basis, cluster: str) -> SavedPlan:
@@ -105,6 +108,7 @@ class SavedPlan:
             ttls={key: new.ttl for key, _, new in plan.changes if new and new.ttl},
             is_filtered=basis.is_filtered and basis.prune,
             marks=sorted(plan.marks.names),
+            empty_inputs=list(plan.empty_inputs),
         )
 
     @classmethod
@@ -125,7 +129,8 @@ class SavedPlan:
     def _validate(self) -> None:
         """Raise one of the errors that ``read`` translates unless every field has its type and range."""
         changes = self.changes.values()
-        texts = [self.cluster, self.prefix, self.salt, *self.excluded, *self.unmatched, *self.marks]
+        lists = (self.excluded, self.unmatched, self.marks, self.empty_inputs)
+        texts = [self.cluster, self.prefix, self.salt, *chain(*lists)]
         texts += [each.digest for each in changes]
         for mapping in (self.equal, self.skipped, self.gaps, self.ttls):
             texts += mapping.values()
@@ -135,9 +140,7 @@ class SavedPlan:
         if not (
             all(isinstance(text, str) for text in texts)
             and all(type(number) is int and 0 <= number < 2**64 for number in numbers)
-            and all(
-                isinstance(names, list) for names in (self.excluded, self.unmatched, self.marks)
-            )
+            and all(isinstance(names, list) for names in lists)
             and all(isinstance(flag, bool) for flag in (self.prune, self.is_filtered))
             and all(
                 key.startswith(self.prefix)
@@ -167,7 +170,7 @@ class SavedPlan:
 
     def _body(self) -> bytes:
         # A file of 0.10.0 lacks these fields, and must keep its ID.
-        later = ("unmatched", "is_filtered", "marks", "ttls")
+        later = ("unmatched", "is_filtered", "marks", "ttls", "empty_inputs")
         fields = {name: value for name, value in asdict(self).items() if value or name not in later}
         return json.dumps(fields, separators=(",", ":")).encode() + b"\n"
 

@@ -79,7 +79,7 @@ def test_plan_is_private_and_is_applied_once_in_one_write(cli: Admin, kv: SyncKv
         "+ app/new",
         "# excluded app/jobs",
         "# drift is unknown, because the cluster has no record of an earlier apply",
-        "# would add 1 keys, change 1, remove 1; 1 unchanged",
+        "# would add 1 key, change 1, remove 1; 1 unchanged",
     ]
     assert "s3cret" not in planned.output + as_json.output
     assert stat.S_IMODE(Path("a.plan").stat().st_mode) == 0o600
@@ -402,3 +402,12 @@ def test_repeated_job_does_not_revive_keys_that_were_undone(
     stale = cli("kv apply a.plan", 4).stderr
     assert ("app/x was deleted" in stale, "app/y was deleted" in stale) == (True, True)
     assert state(kv) == {}
+
+
+def test_review_shows_an_empty_layer_and_an_empty_value(cli: Admin) -> None:
+    Path("secrets.yml").touch()
+    line = "kv import --prefix app/ --out a.plan --show-values new="
+    assert "has no keys" not in cli(line).stdout
+    review = cli(f"{line} secrets.yml").stdout
+    assert "+ app/new\n    (empty)\n# warning: secrets.yml has no keys\n" in review
+    assert cli("kv apply --dry-run --show-values a.plan").stdout == review

@@ -59,7 +59,7 @@ def test_plan_names_the_hotfix_with_its_author(admin: Admin) -> None:
         "+ drift/port  # drift: deleted by Ada at TIME",
         "~ drift/workers",
         "# excluded drift/switches",
-        "# would add 1 keys, change 2, remove 1; 1 unchanged; reverts 3 keys changed outside the last apply",
+        "# would add 1 key, change 2, remove 1; 1 unchanged; reverts 3 keys changed outside the last apply",
     ]
     assert admin("kv apply --dry-run a.plan").stdout == planned
     undo = hinted_undo(admin("kv apply a.plan"))

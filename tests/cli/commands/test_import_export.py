@@ -207,7 +207,7 @@ def test_dry_run_and_prune(run: Run, tmp_path: Path) -> None:
     words = ("kv", "import", "--prefix", "tree/", "--prune", str(file))
     shown = run(*words, "--dry-run")
     assert shown.stdout == "- tree/color\n~ tree/db/host\n+ tree/db/name\n"
-    assert shown.stderr.splitlines()[1:] == ["would add 1 keys, change 1, remove 1; 1 unchanged"]
+    assert shown.stderr.splitlines()[1:] == ["would add 1 key, change 1, remove 1; 1 unchanged"]
     assert json.loads(run(*words, "--dry-run", "-o", "json").stdout) == {
         "drift_known": False,
         "add": ["tree/db/name"], "change": ["tree/db/host"], "remove": ["tree/color"], "same": 1,
