@@ -357,7 +357,7 @@ def import_(
         # --exclude may use the names in the source.
         keys = replace(keys, prefix=location.prefix, lists=None)
         if prune and not whole_store:
-            _check_pruning(list(keys.pairs), prefix, origin)
+            _check_pruning(list(keys.pairs), prefix, origin, check=check)
         job = replace(job, empty_inputs=() if keys.pairs else (source,))
         plan = job.plan(keys, prefix)
         _check_names(key for key, _, new in plan.changes if new)
@@ -433,7 +433,7 @@ class Import:
         """Import items under a prefix. ``origin`` names an export, and ``unknown`` its ``unknown_ttls``."""
         cluster, names = self.cluster, [item.key for item in items]
         if self.prune:
-            _check_pruning(names, prefix, origin)
+            _check_pruning(names, prefix, origin, check=self.check)
         _check_names(prefix + name for name in names)
         _check_sizes(cluster, {prefix + item.key: len(item.value) for item in items})
         has_ttls = any(item.ttl for item in items)
@@ -518,14 +518,17 @@ class Import:
         print_saved(saved, plan, self.output, self._marks(plan))
 
 
-def _check_pruning(names: Sequence[str], prefix: str, origin: str) -> None:
-    """Exit with 2 if pruning could delete too much. ``origin`` names the input if it is an export."""
-    if not (prefix.endswith("/") and names):
+def _check_pruning(names: Sequence[str], prefix: str, origin: str, *, check: bool) -> None:
+    """Exit if pruning could delete too much. ``origin`` names the input if it is an export."""
+    if not prefix.endswith("/"):
         # Without the slash, pruning app would also delete apple/.
-        problem = "--prune requires a prefix that ends in a slash, and at least one key to keep"
+        problem = "--prune requires a prefix that ends in a slash"
         if origin and names and not prefix:
             problem += "; " + _advice_on_pruning(origin, common_folder(names) or "FOLDER/")
         fail(problem, code=2)
+    if not names:
+        problem = "the input has no keys, and --prune requires at least one key to keep"
+        fail(problem, code=INCOMPLETE if check else 2)
 
 
 def _check_ttls(cluster: ClusterAccess, plan: Plan) -> None:

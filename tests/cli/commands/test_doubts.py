@@ -293,3 +293,11 @@ def test_malformed_plan_with_a_valid_checksum_is_rejected(kv: Cli, fields: dict[
     kv("import --prefix app/ --out a.plan a=1")
     rewrite_plan(fields)
     assert "the plan is malformed" in kv("apply a.plan", 2).stderr
+
+
+def test_pruning_names_its_one_problem(kv: Cli) -> None:
+    Path("empty.yaml").touch()
+    for option, code in (("--check", 3), ("", 2)):
+        error = kv(f"import --prefix app/ --prune {option} empty.yaml", code).stderr
+        assert ("has no keys" in error, "slash" in error) == (True, False)
+    assert kv("import --prefix app --prune --check a=1", 2).stderr.endswith("ends in a slash\n")
