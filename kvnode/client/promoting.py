@@ -39,6 +39,7 @@ from kvnode.errors import (
     Overloaded,
     Reason,
     StalePlan,
+    TransactionFailed,
     ValueTooLarge,
 )
 
@@ -227,6 +228,8 @@ class SavedPlanWriter:
                 executed = executed_at(str(error))
                 if executed is not None:
                     return await self._confirm(plan, executed)
+                if isinstance(error, TransactionFailed) and error.permission:
+                    error.args = (_describe_denial(body, error),)
                 if error.reason != Reason.CAS_FAILED:
                     raise
             else:
@@ -243,6 +246,16 @@ class SavedPlanWriter:
             if any(pair.modify_index == index for pair in source.pairs.values()):
                 return _effect(plan, (index,))
         raise OutcomeUnknown(f"the result of the write at index {index} is lost")
+
+
+def _describe_denial(body: bytes, error: TransactionFailed) -> str:
+    """Name the first denied key of a request to ``/plan``, in the order of the server's operations."""
+    sent = json.loads(body)
+    names = [sent["NoOtherKeys"]["Prefix"]] if "NoOtherKeys" in sent else []
+    names += [*sent["Checks"], *(item["Key"] for item in sent["Writes"])]
+    keys = [names[at] for at, _ in error.failures if at < len(names)]
+    more = f" and {len(keys) - 1} more" if len(keys) > 1 else ""
+    return f"nothing was written: Permission denied for {keys[0]}{more}" if keys else str(error)
 
 
 def _may_include(write: Write, keys: set[str]) -> bool:

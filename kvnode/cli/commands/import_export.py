@@ -61,6 +61,7 @@ from kvnode.cli.watching.prefixes import narrow_to_folder, relative_items, resol
 from kvnode.client import Applied, KvnodeClient, KVPair, Plan, Source
 from kvnode.client.client import Consistency
 from kvnode.client.planning.planner import plan_overwrite
+from kvnode.client.planning.saved import remove_plan
 from kvnode.client.promoting import check_quotas, save_plan
 from kvnode.client.routes import kv_path
 from kvnode.client.run_markers import is_run_marker
@@ -326,7 +327,11 @@ def import_(
     """
     if out in ("", "-"):  # an unset variable must not turn a plan into an import
         fail("--out needs a file name, such as app.plan", code=2)
-    out = out or ""
+    if out := out or "":
+        try:  # first, so that no failure leaves an earlier plan to be applied
+            remove_plan(path(out))
+        except OSError as error:
+            fail(f"cannot write {out}: {error.strerror}", code=2)
     dry_run = dry_run or check
     require_dry_run(dry_run=dry_run or bool(out), show_values=show_values)
     job = Import(

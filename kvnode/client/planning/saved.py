@@ -152,7 +152,7 @@ class SavedPlan:
     def write(self, path: str | os.PathLike[str]) -> None:
         """Atomically write a file that only its owner can read. It may replace only another plan."""
         target, body = Path(path), self._body()
-        if exists(target) and not _is_replaceable(target):
+        if exists(target) and _start_of(target) not in (_MAGIC, b""):
             raise BadPlan(f"{path} exists and is not a plan; choose another name")
         header = f"1 sha256={sha256(body).hexdigest()}\n".encode()
         descriptor, temporary = tempfile.mkstemp(dir=target.parent, prefix=".plan-")
@@ -242,8 +242,14 @@ def _verified_body(content: bytes) -> bytes:
     raise BadPlan("the plan was edited after it was saved; change its input, and plan again")
 
 
-def _is_replaceable(path: Path) -> bool:
+def remove_plan(path: Path) -> None:
+    """Remove a file if it is a plan, or raise ``OSError``."""
+    if _start_of(path) == _MAGIC:
+        path.unlink(missing_ok=True)
+
+
+def _start_of(path: Path) -> bytes | None:
     if not is_file(path):
-        return False
+        return None
     with path.open("rb") as file:
-        return file.read(len(_MAGIC)) in (_MAGIC, b"")
+        return file.read(len(_MAGIC))

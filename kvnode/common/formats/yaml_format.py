@@ -46,8 +46,10 @@ def load(text: str) -> list[Any]:
             why += "; quote a value that begins with @, % or `"
         elif "unhashable key" in why:
             why = "a mapping or list cannot be a name; quote a value that begins with {{"
-        elif "could not determine a constructor" in why:
-            why += "; a key cannot store a tag, so remove it or quote it with the value"
+        elif "could not determine a constructor" in why:  # the tag may be an unquoted password
+            why = "a key cannot store a tag; remove it, or quote a value that begins with !"
+        elif "undefined alias" in why or "undefined tag handle" in why:
+            why = "undefined alias or tag; quote a value that begins with * or !"
         raise ValueError(f"{where}{why}") from None  # the error quotes the line
     return [document for document in documents if document is not None]
 

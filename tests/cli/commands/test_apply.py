@@ -411,3 +411,15 @@ def test_review_shows_an_empty_layer_and_an_empty_value(cli: Admin) -> None:
     review = cli(f"{line} secrets.yml").stdout
     assert "+ app/new\n    (empty)\n# warning: secrets.yml has no keys\n" in review
     assert cli("kv apply --dry-run --show-values a.plan").stdout == review
+
+
+@pytest.mark.parametrize("password", ["!hunter2", "!hunter2!x", "*hunter2"])
+def test_failed_planning_removes_only_a_plan_and_quotes_no_value(cli: Admin, password: str) -> None:
+    Path("bad.yml").write_text(f"a: 1\npassword: {password}\n")
+    cli(PLAN)
+    error = cli(f"{PLAN} bad.yml", 2).stderr
+    assert ("line 2" in error, "hunter2" in error) == (True, False)
+    assert "No such file" in cli("kv apply a.plan", 2).stderr
+    Path("a.plan").write_text("notes")
+    cli(f"{PLAN} bad.yml", 2)
+    assert Path("a.plan").read_text() == "notes"

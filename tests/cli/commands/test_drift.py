@@ -131,3 +131,12 @@ def test_hint_names_the_permission_that_shows_authors(admin: Admin, may_read: bo
     planned = admin(f"{FILES} --out a.plan {VALUES}", token=reader)
     assert ("by Bob" in planned.stdout) == may_read
     assert planned.stderr.count('acl = "read"') == (not may_read)
+
+
+def test_denied_apply_names_a_key_once(admin: Admin) -> None:
+    rules = 'key_prefix "drift/" { policy = "read" } key "drift/host" { policy = "write" }'
+    admin("kv put drift/workers 4")
+    admin(f"{FILES} --out a.plan {VALUES}")
+    error = admin("kv apply a.plan", 2, token=token(admin, "viewer", rules)).stderr
+    assert "Permission denied for drift/pool and 1 more; " in error
+    assert (error.count("denied"), "key:write" in error) == (1, True)

@@ -127,7 +127,7 @@ def test_key_round_trips_or_is_rejected_by_name(form: FileFormat) -> None:
         ("a.yaml", "a: 1\nb: 2\na: 3\n", "line 3: a appears twice"),
         ("a.yaml", "a:\n\tb: secret\n", "line 2: "),
         ("a.yaml", "a: &x [*x]\n", "contains itself"),
-        ("a.yaml", "a: !vault secret\n", "could not determine a constructor"),
+        ("a.yaml", "a: !vault secret\n", "a key cannot store a tag"),
         ("a.yaml", "a: 1\n---\nb: 2\n", "2 documents; choose one with --document"),
         ("a.yaml", "just text", "expected a mapping"),
         ("a.yaml", "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\n", "Pod web is neither"),
