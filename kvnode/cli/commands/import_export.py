@@ -327,7 +327,8 @@ def import_(
     """
     if out in ("", "-"):  # an unset variable must not turn a plan into an import
         fail("--out needs a file name, such as app.plan", code=2)
-    if out := out or "":
+    out = out or ""
+    if out:
         try:  # first, so that no failure leaves an earlier plan to be applied
             remove_plan(path(out))
         except OSError as error:
