@@ -1,7 +1,7 @@
 // Exports, copies, moves and deletes all keys under a prefix. Copy, move and delete first show the number of
 // keys.
 
-import { apiRequest, getJson, keyPath, readKeyLimits, readPage } from "./api.js";
+import { apiRequest, getJson, keyPath, readKey, readKeyLimits, readPage } from "./api.js";
 import { $, counted, saveFile, sizeOf, toast } from "./dom.js";
 import { asBytes, encodeBase64 } from "./encoding.js";
 import { offerUndo, stepFromCopy } from "./undo.js";
@@ -142,12 +142,34 @@ async function deleteAll(mine) {
 
 // --- copy and move --------------------------------------------------------------------------------------
 
+// Whether a marker of `kvnode lock --once-per` blocks its job, by the rule of `client/run_markers.py`.
+function isLive(marker) {
+  const [, sealed] = /^.*, at index (.*)$/s.exec(new TextDecoder().decode(asBytes(marker))) ?? [];
+  return Boolean(marker.ttl) && (sealed === undefined || (sealed === String(marker.created) && marker.index > marker.created));
+}
+
+// Throws if a transfer would move or replace a live marker, because its job could then run again.
+async function checkMarkers({ action, prefix }, target, overwrites) {
+  for (let after = ""; after !== null && (overwrites || action === "move");) {
+    const page = await readPage(prefix, { after, limit: PAGE_KEYS, names: true });
+    for (const name of page.found.filter((each) => each.endsWith("/.last-run"))) {
+      for (const key of [action === "move" && name, overwrites && target + name.slice(prefix.length)].filter(Boolean)) {
+        const { entry } = await readKey(key);
+        if (entry && isLive(entry)) throw new Error(`${key} records a run of kvnode lock --once-per, and this would let the job run again. Use kvnode kv import --from, which leaves it alone.`);
+      }
+    }
+    after = page.next;
+  }
+}
+
 async function transfer(mine) {
   const { action, prefix } = mine;
   const target = $("target").value.replace(/\/*$/, "/");
   if (target === "/" || target === prefix) throw new Error("Choose a destination other than the source folder or the root.");
   const query = new URLSearchParams({ [action]: prefix, recurse: "" });
-  if ($("overwrite").checked) query.set("overwrite", "");
+  const overwrites = $("overwrite").checked;
+  await checkMarkers(mine, target, overwrites);
+  if (overwrites) query.set("overwrite", "");
   const response = await apiRequest("PUT", `${keyPath(target)}?${query}`).catch((error) => {
     if (error.reason !== "target_exists") throw error;
     // The server's advice follows the last semicolon, and is in terms of the HTTP API.

@@ -5,7 +5,7 @@ import { $, changed, element } from "./dom.js";
 import { may } from "./permissions.js";
 import { applySteps, readLimits, readUndo } from "./restore.js";
 import { drawReview, resetKeys, showMoreKeys } from "./review-view.js";
-import { readMarks } from "./sensitive.js";
+import { addMarks, coverageOf, formerNames, readMarks } from "./sensitive.js";
 import { CHANGED_AGAIN, isOpen, planUndo } from "./undo-plan.js";
 import { failureOf } from "./writes.js";
 
@@ -40,6 +40,8 @@ export class Review {
   /** @type {(key: string) => boolean} Read after the steps. */
   isSensitive = () => true;
 
+  /** @type {string[]} The marks that keys inherit before they are moved back. */
+  #inherited = [];
   #dialog = element("review-box", HTMLDialogElement);
   /** Aborts the current reads or writes. */
   #work = new AbortController();
@@ -151,7 +153,10 @@ export class Review {
         readLimits(),
       ]);
       this.limits = limits;
-      this.isSensitive = await readMarks();
+      const isMarked = await readMarks();
+      this.#inherited = formerNames(undo.steps, isMarked);
+      const inherits = coverageOf(this.#inherited);
+      this.isSensitive = (key) => isMarked(key) || inherits(key);
       this.mayHideKeys = !may.readAllKeys && !undo.isWhole;
       return signal.aborted ? null : undo.steps;
     } catch (error) {
@@ -189,12 +194,22 @@ export class Review {
     this.outcome = null;
     if (!(await this.#recheck())) return;
     const { writes, skipped } = this.plan;
+    const isRestored = (/** @type {string} */ name) =>
+      writes.some(({ key }) => key.startsWith(name));
     /** @param {number} done */
     const progress = (done) => {
       this.progress = { phase: "writing", done, total: writes.length };
       drawReview(this);
     };
     progress(0);
+    try {
+      await addMarks(this.#inherited.filter(isRestored));
+    } catch (error) {
+      this.progress = null;
+      this.problem = `A sensitive mark cannot be added: ${failureOf(error).message}`;
+      drawReview(this);
+      return;
+    }
     // Skipping the source of a move, and then deleting its target, would leave neither copy.
     const skipsRaces = this.choices.onConflict === "keep" && !writes.some(({ isMoved }) => isMoved);
     const { signal } = this.#work;

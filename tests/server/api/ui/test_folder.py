@@ -188,3 +188,17 @@ async def test_deleted_keys_are_listed_and_can_be_restored(site: Site) -> None:
     assert await names(site) == ["a/x", "again", "b"]
     await site.tab.click("#deleted")
     await site.tab.until(f"{listed}.includes('a/')")
+
+
+async def test_move_stops_only_at_a_live_run_marker(site: Site) -> None:
+    await site.put("a/.last-run", "a run", "ttl=1h")
+    await site.open("a/")
+    await site.tab.click("#folder-move")
+    await site.wait_for_text("Move 1 key")
+    await site.tab.type("#target", f"{site.prefix}b/")
+    await site.tab.click("#folder-do")
+    await site.wait_for_text("would let the job run again")
+    assert await names(site) == ["a/.last-run"]
+    await site.put("a/.last-run", "a copy of a run, at index 1", "ttl=1h")
+    await site.tab.click("#folder-do")
+    await site.wait_for_text("Moved 1 key")

@@ -80,3 +80,19 @@ async def test_usage_masks_the_size_of_a_lone_sensitive_key(site: Site) -> None:
         (True, True),
         (True, True),
     ]
+
+
+async def test_key_that_is_moved_back_inherits_a_later_mark(site: Site) -> None:
+    await site.write({"old/other": "plain", "old/pw": "tigerfish"})
+    await site.put("new/", "", f"move={site.prefix}old/&recurse")
+    await mark(site, "new/pw")
+    await site.open("new/")
+    await site.tab.click("#recent-writes button")
+    await site.wait_for_text("This will restore 2 keys")
+    assert not await site.tab.run(SHOWS_SECRET)
+    await site.tab.click("#review-do")
+    await site.wait_for_text("Restored 2 keys")
+    marks = await (await site.nodes.session.get(f"{site.url}/v1/sensitive")).json()
+    assert [name for name in marks if name.startswith(f"{site.prefix}old")] == [
+        f"{site.prefix}old/pw"
+    ]
