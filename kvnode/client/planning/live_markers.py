@@ -29,7 +29,7 @@ async def describe_lost_marker(
         for key in filter(has_marker_name, lost):
             if (marker := await read_key(requester, key)) and is_live(marker):
                 return (
-                    f"{key} records a run of kvnode lock --once-per, and {lost[key]} it lets the job "
-                    "run again; kvnode kv import --from leaves it alone"
+                    f"{key} records a run of a job with a once-per period, and {lost[key]} it lets the job "
+                    "run again; an import from that folder leaves it alone"
                 )
     return ""

@@ -140,6 +140,12 @@ def test_diagnostic_commands_work_on_a_healthy_cluster(terminal: Terminal) -> No
             assert terminal.follow(block)
 
 
+def test_marked_value_is_masked(terminal: Terminal) -> None:
+    terminal.start_cluster()
+    with Page("docs/operations/sensitive.md") as page:
+        assert "hunter2" not in terminal.follow(*page.rest())
+
+
 def test_configuration_is_promoted_while_production_changes(terminal: Terminal) -> None:
     terminal.start_secure_cluster()
     with Page("docs/operations/promote.md") as page:

@@ -23,6 +23,7 @@ ROUND_TRIP_MAX_S: Final = 1.0
 SKEW_MAX_S: Final = 5.0
 """A larger difference between clocks is reported and corrected."""
 _READINGS_AGE_MAX_S: Final = 3 * INTERVAL_S
+_RETRY_S: Final = 0.1
 _TIME_MAX: Final = 1e11
 """Limits a peer's time to the range of ``datetime``."""
 
@@ -77,6 +78,8 @@ class WallClock:
         """
         verdict = has_expired(self.now())
         if self._has_jumped() and verdict != has_expired(datetime.fromtimestamp(self.local(), UTC)):
+            if self._node.scheduler.time() >= self._next_at - INTERVAL_S + _RETRY_S:
+                self.read(lambda _earliest, _latest: None)
             raise NotNow(
                 "this node's clock has jumped, so it cannot tell whether the token has expired"
             )

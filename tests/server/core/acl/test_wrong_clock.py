@@ -16,6 +16,7 @@ async def test_wrong_clock_neither_deletes_nor_shortens_tokens(start, error_s):
     tokens.append(await client.make("token", ExpirationTTL="1h"))
     for current_error_s in (error_s, 0):
         replica.cluster.machines[0].clock_error_s = current_error_s
+        replica.cluster.run(1.5)  # until it has asked its peers, it may as well have been suspended
         for token in tokens:
             response = await client.request("GET", "/v1/acl/token/self", secret=token["SecretID"])
             assert response.status == 200

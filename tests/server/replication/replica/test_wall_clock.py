@@ -64,5 +64,5 @@ def test_expiry_is_unknown_only_between_a_jump_and_the_next_readings() -> None:
     assert (has_expired(-10), has_expired(7200)) == (True, False)
     with pytest.raises(NotNow):
         has_expired(60)
-    cluster.run(2)
+    cluster.run(0.05)
     assert not has_expired(60)
