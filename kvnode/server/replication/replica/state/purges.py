@@ -63,6 +63,8 @@ class PurgeCleaner:
         self.retained_from: int | None = None
         self._is_recording = False
         self._has_warned = self._is_sweeping = False
+        self._sweep: SweepFiles | None = None
+        """It waits for the pending purges, whose end a series of sweeps would postpone."""
         self.file = SmallFile(node.volume.path, RECORD_NAME, node.volume.files)
         if (recorded := self.file.read()) is not None:
             self._add(decode_purge_record(recorded))
@@ -89,6 +91,9 @@ class PurgeCleaner:
             self._entries.add()
         if self._prefix is not None:
             self._advance_purge(self._prefix)
+        elif self._sweep is not None:
+            self.rows.sweep(self._sweep.age_s)
+            self._sweep, self._is_sweeping = None, True
         self.rows.advance(now)
         return self._entries.advance(now)
 
@@ -115,8 +120,7 @@ class PurgeCleaner:
             for index, _, kind, data in entries:
                 purge = decode_purge(data) if kind == command else None
                 if isinstance(purge, SweepFiles):
-                    self._is_sweeping = True
-                    self.rows.sweep(purge.age_s)
+                    self._sweep = purge
                 elif purge is not None:
                     self.retained_from = self.retained_from or index
                     self._newest = index

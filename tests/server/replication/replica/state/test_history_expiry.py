@@ -5,6 +5,7 @@ from itertools import pairwise
 import pytest
 
 from kvnode.server.core.store.commands.kv import KvDelete, KvSet
+from kvnode.server.core.store.commands.purge import PurgeHistory
 from kvnode.server.core.store.encoding.retention import read_sweep
 from kvnode.server.replication.replica.wall_clock import INTERVAL_S
 from tests.support.builds import CURRENT, PREVIOUS_BUILD
@@ -57,6 +58,15 @@ def test_sweeps_are_rare_and_end_once_the_last_change_has_left_the_files() -> No
         sweeps.setdefault(read_sweep(leader.replica.store.engine.get)[0], hours)
     assert min(after - before for before, after in pairwise(sweeps.values())) >= 8
     assert 7 * 24 + 8 <= max(sweeps.values()) <= 8 * 24
+
+
+def test_frequent_sweeps_do_not_postpone_the_end_of_a_purge() -> None:
+    cluster = SimulatedCluster(1, history_keep_s=1).found()
+    leader = cluster.led_by(0)
+    for second in range(30):
+        cluster.submit(leader, PurgeHistory(b"a") if second == 10 else KvSet(b"a", b"%d" % second))
+        cluster.run(1)
+    assert len(leader.events("purge_compacted")) == 1
 
 
 def test_zero_means_no_age_limit() -> None:
