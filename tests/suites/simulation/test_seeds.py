@@ -109,8 +109,9 @@ def test_invariants_hold_under_each_fault(fault: str) -> None:
 @pytest.mark.parametrize("kind", WORKLOADS, ids=lambda kind: kind.name)
 def test_invariants_hold_for_each_workload(kind: type[Workload]) -> None:
     changes = {"operations": 300, "history_entries_max": 30, "history_keep_s": 3.0, "pace_s": 1.5}
-    # These two are proposed only after minutes, which a short run does not reach.
-    commands = {each.__name__ for each in kind.commands} - {"ReapLockDelays", "ReapIdempotencyKeys"}
+    # Two are proposed only after minutes, and the third only by the previous release.
+    unreached = {"ReapLockDelays", "ReapIdempotencyKeys", "KvCountdowns"}
+    commands = {each.__name__ for each in kind.commands} - unreached
     cover(
         lambda seed: short(seed, ["power", "cut_isolate"], [kind.name], **changes),
         [*WORKLOAD_EFFECTS.get(kind.name, ()), *commands],

@@ -147,6 +147,10 @@ class KvExtensions(Workload):
             KvDelete(key),
         )
         command = rng.choices(commands, (8, 1, 1))[0]
+        if not len(self._sent) % 10 and node.level >= Feature.CLUSTER_TIME.level:
+            command = KvDeadlines(
+                tuple(self._times)
+            )  # a leader does this only for much longer TTLs
         self.bench.write(client, node, command)
 
     def _move(self, client: Client, node: SimNode) -> None:
