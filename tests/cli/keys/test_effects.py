@@ -57,10 +57,10 @@ def test_effect_is_not_guessed_without_the_history(start: Callable[..., Agent]) 
 @pytest.mark.parametrize(
     ("line", "changes", "summary"),
     [
-        ("cp --recurse --overwrite a/ b/", "~ b/2\n+ b/3\n", "add 1 keys, change 1, remove 0; 1"),
-        ("mv a/3 c", "- a/3\n+ c\n", "add 1 keys, change 0, remove 1; 0"),
+        ("cp --recurse --overwrite a/ b/", "~ b/2\n+ b/3\n", "add 1 key, change 1, remove 0; 1"),
+        ("mv a/3 c", "- a/3\n+ c\n", "add 1 key, change 0, remove 1; 0"),
         ("mv --recurse b/ b/1", "- b/1\n+ b/11\n+ b/12\n- b/2\n", "add 2 keys, change 0, remove 2; 0"),
-        ("txn", "- a/1\n~ a/2\n- a/3\n+ c\n", "add 1 keys, change 1, remove 2; 1"),
+        ("txn", "- a/1\n~ a/2\n- a/3\n+ c\n", "add 1 key, change 1, remove 2; 1"),
     ],
 )  # fmt: skip
 def test_dry_run_predicts_the_changes_without_their_values(

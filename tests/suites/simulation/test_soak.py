@@ -13,7 +13,7 @@ from tests.suites.simulation import soak
     ("length", "code"), [("--count=5", 1), ("--count=4", 0), ("--minutes=60", 0)]
 )
 def test_count_reaches_every_seed_however_long_that_takes(length: str, code: int) -> None:
-    def run_many(seeds: Iterable[int], _workers: int | None) -> Iterator[soak.Report]:
+    def run_many(seeds: Iterable[int], _workers: int | None, *, clocks) -> Iterator[soak.Report]:
         for seed in seeds:
             yield soak.Report(seed, "bug" if seed == 5 else "", {}, 0.0)
 
