@@ -27,7 +27,7 @@ _OPERATIONS_MAX: Final = 64
 """Consul's limit for a transaction."""
 ATTEMPTS_MAX: Final = 20
 _NARROW_ATTEMPTS: Final = 2
-"""These attempts read no shared prefixes, which may have many unrelated keys."""
+"""These attempts read only the busy and the missing targets in their transaction."""
 TOO_BUSY: Final = "the keys change too often to be read consistently"
 
 
@@ -81,7 +81,7 @@ async def read_together(kv: KvnodeClient, earlier: States, mode: Consistency = "
     for attempt in range(ATTEMPTS_MAX):
         inner: States = {}
         choices = [list(states)] if attempt == _NARROW_ATTEMPTS else []
-        choices += [busy] if attempt >= _NARROW_ATTEMPTS and len(busy) > _OPERATIONS_MAX else []
+        choices += [busy] if len(busy) > _OPERATIONS_MAX else []
         for targets in (*choices, busy[:_OPERATIONS_MAX], busy[:1]):
             if inner := await _read_atomically(kv, {t: states[t] for t in targets}, mode):
                 break
