@@ -15,6 +15,9 @@ PEER_PORT ?= 8300
 DNS_PORT ?=
 PYTEST_ARGS ?=
 BENCH_ARGS ?=
+COMPILED := .cache/compiled
+USE_COMPILED = PYTHONPATH='$(CURDIR)/$(COMPILED)' PYTHONSAFEPATH=1
+IS_COMPILED = [ -d $(COMPILED) ] && $(BIN)/python scripts/compile.py --check $(COMPILED)
 
 # With this variable set, every test process would recompile pytest's plugins.
 unexport PYTHONDONTWRITEBYTECODE
@@ -28,7 +31,9 @@ help:
 ##@ Run a local cluster
 
 up: install ## start NODES=3 nodes in the background on DATA=data, wait for a leader
-	@$(BIN)/kvnode dev --detach --nodes $(NODES) --data-dir $(DATA) --http-port $(HTTP_PORT) --peer-port $(PEER_PORT) \
+	@if $(IS_COMPILED); then export $(USE_COMPILED); \
+	elif [ -d $(COMPILED) ]; then echo '$(COMPILED) is out of date and is not used; `make compiled` rebuilds it' >&2; fi; \
+	$(BIN)/kvnode dev --detach --nodes $(NODES) --data-dir $(DATA) --http-port $(HTTP_PORT) --peer-port $(PEER_PORT) \
 		$(if $(DNS_PORT),--dns-port $(DNS_PORT))
 	@echo '`make status`, `make logs`, `make down`' >&2
 
@@ -127,7 +132,7 @@ release-table: ## show the recorded results of release-check, without running an
 
 ##@ Measure
 
-ON_COMPILED = PYTHONPATH=$(CURDIR)/.cache/compiled PYTHONSAFEPATH=1 $(BIN)/python
+ON_COMPILED = $(USE_COMPILED) $(BIN)/python
 
 bench: compiled system-packages ## compare the compiled build with etcd and Consul
 	-@sh benchmarks/download.sh consul
@@ -168,8 +173,8 @@ tools: install-dev system-packages ## also download helm, kubectl, promtool, Con
 
 .PHONY: compiled
 compiled: install-dev ## compile kvnode, as in a release, into .cache/compiled (needs a C compiler)
-	@$(BIN)/python scripts/compile.py .cache/compiled
-	@echo 'PYTHONPATH=$(CURDIR)/.cache/compiled PYTHONSAFEPATH=1 runs it' >&2
+	@$(IS_COMPILED) || $(BIN)/python scripts/compile.py $(COMPILED)
+	@echo "make up runs it, and so does $(USE_COMPILED)" >&2
 
 # An environment variable with this common name must not cause a push.
 TO :=

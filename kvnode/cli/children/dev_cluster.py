@@ -26,6 +26,7 @@ from typing import IO
 
 from kvnode.cli.streams import print_message
 from kvnode.common.paths import exists, is_directory, matching
+from kvnode.common.process.build_info import is_compiled
 from kvnode.common.process.launcher import launch
 from kvnode.errors import KvnodeError
 from kvnode.server.replication.transport.secret import ALLOW_NONE
@@ -93,6 +94,7 @@ class DevClusterState:
     dns_port: int = -1
     token_file: str = ""
     """The file with the management token, or empty without ACLs."""
+    is_compiled: bool = False
 
 
 def node_names_in(data_dir: Path) -> list[str]:
@@ -117,6 +119,7 @@ def state_of(plan: DevClusterPlan) -> DevClusterState:
         ca_file=plan.ca_file,
         dns_port=plan.dns_port,
         token_file=plan.token_file,
+        is_compiled=is_compiled(),
     )
 
 

@@ -487,6 +487,7 @@ def _print_addresses(state: DevClusterState, data_dir: Path, leader: str) -> Non
         f"{len(addresses)} node{'s' * (len(addresses) > 1)}, {leader} leads, data in {data_dir}:"
     ]
     lines += [f"  kvnode-{i}  {address}" for i, address in enumerate(addresses)]
+    lines.append(f"build: {'compiled' if state.is_compiled else 'interpreted'}")
     lines.append(f"web UI: {first}/ui/")
     if state.token_file:
         lines.append(
