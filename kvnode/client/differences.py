@@ -8,15 +8,11 @@ from datetime import datetime
 from typing import Final, Literal, NamedTuple
 
 from kvnode.client.exclusions import Exclusions, is_within
-from kvnode.client.results import KVPair
+from kvnode.client.results import LOCK_FLAGS, SEMAPHORE_FLAGS, KVPair
 from kvnode.client.routes import raw_value
 from kvnode.client.run_markers import is_run_marker
 from kvnode.common.sensitive import EVERYTHING, NO_MARKS, Marks
 from kvnode.errors import BadRequest, Conflict, DoubtfulChange
-
-LOCK_FLAGS: Final = 3304740253564472344
-SEMAPHORE_FLAGS: Final = 16210313421097356768
-"""The flags with which Consul's clients mark the keys of locks and semaphores."""
 
 OnConflict = Literal["fail", "skip", "overwrite"]
 CHANGED_AGAIN: Final = "it was changed again"

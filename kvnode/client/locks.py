@@ -20,11 +20,11 @@ from functools import partial
 from typing import Any, Final, Literal
 
 from kvnode.client.concurrency import runtime
-from kvnode.client.differences import LOCK_FLAGS as LOCK_FLAGS
-from kvnode.client.differences import SEMAPHORE_FLAGS as SEMAPHORE_FLAGS
 from kvnode.client.durations import Duration, positive_seconds
 from kvnode.client.keys import Keys
 from kvnode.client.origin import number_in
+from kvnode.client.results import LOCK_FLAGS as LOCK_FLAGS
+from kvnode.client.results import SEMAPHORE_FLAGS as SEMAPHORE_FLAGS
 from kvnode.client.results import KVPair, parse_boolean, parse_pairs, parse_session
 from kvnode.client.routes import Query, Reply, blocking_query, kv_path, make_query, milliseconds
 from kvnode.client.transactions import Transaction

@@ -11,9 +11,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import Any, Final
 
 from kvnode.errors import Compacted, RemoteProtocolError, TransactionFailed
+
+LOCK_FLAGS: Final = 3304740253564472344
+SEMAPHORE_FLAGS: Final = 16210313421097356768
+"""The flags with which Consul's clients mark the keys of locks and semaphores."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

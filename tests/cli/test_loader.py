@@ -73,12 +73,17 @@ def test_client_commands_do_not_import_the_server_or_aiohttp(
     loaded = run(cluster_of_one, words)
     assert "kvnode.client.network.plain" in loaded, "the command did not send a request"
     assert loaded & HEAVY == set()
+    assert "lock" in words or loaded & {"_colorize", "lzma"} == set()
     assert ("typer" in loaded) == ("lock" not in words)
 
 
 @pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
-    "words", ["catalog services", "session list -o json", "health", "kv export loading/", "status"]
+    "words",
+    [
+        "changes -n 0 --since 1h --timeout 10s --kind quota --kind limit",
+        *("catalog services", "session list -o json", "health", "kv export loading/", "status"),
+    ],
 )
 def test_plain_command_lines_do_not_import_pydantic(cluster_of_one: str, words: str) -> None:
     run(cluster_of_one, "kv put loading/a 1")

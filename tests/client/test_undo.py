@@ -11,7 +11,7 @@ import pytest
 from yarl import URL
 
 from kvnode.client import Applied, KvnodeClient, Source, SyncKvnodeClient, compare
-from kvnode.client.differences import LOCK_FLAGS, SEMAPHORE_FLAGS
+from kvnode.client.results import LOCK_FLAGS, SEMAPHORE_FLAGS
 from kvnode.client.routes import Reply
 from kvnode.errors import (
     BadRequest,

@@ -4,6 +4,31 @@ import gc
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from importlib import import_module
+from types import ModuleType
+from typing import Any, Final
+
+_RARELY_USED: Final = (
+    "_colorize", "bz2", "compression.zstd", "hashlib", "html", "idna", "lzma", "platform", "random",
+    "shellingham", "tempfile", "textwrap", "tokenize",
+)  # fmt: skip
+"""Modules that libraries import at their top, but that few commands use."""
+
+
+class _DeferredModule(ModuleType):
+    """Stands for a module, and imports it when an attribute is read.
+
+    ``importlib.util.LazyLoader`` would load it at the next ``import`` statement, which reads ``__spec__``.
+    """
+
+    def __getattr__(self, name: str) -> Any:
+        self.withdraw()
+        return getattr(import_module(self.__name__), name)
+
+    def withdraw(self) -> None:
+        """Let later imports find the real module."""
+        if sys.modules.get(self.__name__) is self:
+            sys.modules.pop(self.__name__, None)
 
 
 @contextmanager
@@ -12,9 +37,11 @@ def quick_imports(*unused: str) -> Iterator[None]:
 
     Imports create long-lived objects and almost no garbage, so later collections skip those objects too.
     A library that imports an unused package only if it is installed finds it missing. After the block,
-    the package can be imported as usual.
+    the package can be imported as usual. Rarely used modules are only loaded when they are first used.
     """
     hidden = [name for name in unused if name not in sys.modules]
+    deferred = [_DeferredModule(name) for name in _RARELY_USED if name not in sys.modules]
+    sys.modules.update({module.__name__: module for module in deferred})
     was_enabled = gc.isenabled()
     gc.disable()
     for name in hidden:
@@ -24,6 +51,8 @@ def quick_imports(*unused: str) -> Iterator[None]:
     finally:
         for name in hidden:
             del sys.modules[name]
+        for module in deferred:
+            module.withdraw()
         gc.freeze()
         if was_enabled:
             gc.enable()

@@ -11,7 +11,7 @@ from typing import Final
 
 import pytest
 
-from kvnode.client.differences import LOCK_FLAGS
+from kvnode.client.results import LOCK_FLAGS
 from tests.suites.ecosystem.migration.applications import (
     VAULT_TTL,
     Client,
