@@ -88,6 +88,7 @@ class Lease:
         self.session_id = ""
         self.may_have_released = False
         """Whether an attempt of ``send_release`` has failed with an unknown outcome."""
+        self._destroyed_id = ""
 
     async def begin(self, deadline: float = math.inf) -> None:
         """Create the session, by the deadline and within the client's timeout."""
@@ -197,8 +198,19 @@ class Lease:
 
     async def end(self, *, retry: bool = True) -> None:
         """Destroy the session and release what it holds. See ``send_release`` for ``retry``."""
-        if self.session_id:
+        if self.session_id not in ("", self._destroyed_id):
             await self.send_release("PUT", f"/v1/session/destroy/{self.session_id}", retry=retry)
+
+    async def commit_release(self, body: bytes) -> None:
+        """Send the transaction that releases a lock. kvnode destroys the session in the same commit.
+
+        Each address gets one attempt, because further retries would keep a blocked release from its fallback.
+        A repetition is safe, because the transaction fails once the session no longer holds the key.
+        """
+        query = [("then-destroy", self.session_id)]  # other servers ignore it
+        reply = await self.send_release("PUT", "/v1/txn", query, body=body, retry=False)
+        if reply.headers.get("X-Kvnode-Session-Destroyed") == "true":
+            self._destroyed_id = self.session_id
 
     async def send_release(
         self,
@@ -394,7 +406,7 @@ class Mutex(Held):
 
     async def release(self) -> None:
         """Unlock the key, and delete it unless another session has locked it."""
-        transaction = Transaction(self._commit)
+        transaction = Transaction(self._lease.commit_release)
         try:
             await (
                 transaction.check_session(self.key, self._lease.session_id)
@@ -416,13 +428,6 @@ class Mutex(Held):
         pair = await self._client.get(self.key)
         if pair is not None and not pair.session and pair.flags == LOCK_FLAGS:
             await self._client.delete(self.key, cas=pair.modify_index)
-
-    async def _commit(self, body: bytes) -> None:
-        """Try each address once, because further retries would keep a blocked release from its fallback.
-
-        A repetition is safe, because the transaction fails once the session no longer holds the key.
-        """
-        await self._lease.send_release("PUT", "/v1/txn", body=body, retry=False)
 
 
 class Semaphore(Held):

@@ -251,3 +251,23 @@ async def test_retry_waits_only_for_the_remaining_time(start) -> None:
         began = loop.time()
         assert not await kv.lock("job", wait_s=4).acquire()
         assert loop.time() - began < 4.5
+
+
+@pytest.mark.parametrize("holds_another_key", [False, True])
+async def test_release_needs_a_second_request_only_if_the_session_holds_more(
+    start, monkeypatch, holds_another_key
+) -> None:
+    node, paths, send = await start(), [], Requester.request
+
+    async def record(self, method, path, *arguments, **options):
+        paths.append(path)
+        return await send(self, method, path, *arguments, **options)
+
+    async with KvnodeClient([node.url]) as kv, kv.lock("job") as lock:
+        if holds_another_key:
+            await kv.put("more", "x", acquire=lock.session_id)
+        monkeypatch.setattr(Requester, "request", record)
+    destruction = [f"/v1/session/destroy/{lock.session_id}"]
+    assert paths == ["/v1/txn", *destruction * holds_another_key]
+    assert node.replica.store.session(lock.session_id) is None
+    assert node.replica.store.lock_delay(b"job/.lock") is None

@@ -184,6 +184,7 @@ class Write:
     __slots__ = (
         "build_response",
         "command",
+        "companion",
         "large_result",
         "queue_s",
         "rejection_head",
@@ -200,6 +201,7 @@ class Write:
         large_result: tuple[int, Write] | None = None,
         rejection_head: bytes = b"",
         queue_s: float | None = None,
+        companion: Write | None = None,
     ) -> None:
         """Create a write.
 
@@ -215,6 +217,8 @@ class Write:
                 and a variant that has no effect and responds with ``RESULT_TOO_LARGE`` unless it is small.
             rejection_head: Additional header lines for the response if the store rejects the command.
             queue_s: For an acquire that takes a place in the key's queue, how long it may wait.
+            companion: A write that is started directly afterwards, so that both usually share one commit. It
+                must be safe in either order, and after a failure of this one. See ``paired_writes``.
         """
         self.command: Final = command
         self.build_response: Final = build_response
@@ -223,6 +227,7 @@ class Write:
         self.large_result: Final = large_result
         self.rejection_head: Final = rejection_head
         self.queue_s: Final = queue_s
+        self.companion: Final = companion
 
 
 class ReplicaCall(NamedTuple):

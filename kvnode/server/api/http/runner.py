@@ -40,6 +40,7 @@ from kvnode.server.api.http.operations import (
     Write,
     caller_of,
 )
+from kvnode.server.api.http.paired_writes import PairedResponse
 from kvnode.server.api.http.parameters import DC, IDEMPOTENCY_KEY
 from kvnode.server.api.http.query_options import (
     LOCAL,
@@ -410,16 +411,27 @@ class Runner:
                 operation.options.consistency, self._read_callback(operation, respond, caller)
             )
         elif isinstance(operation, Write):
-            command = operation.command if stamp is None else stamp(operation.command)
-            if access is not None and operation.retry is None:
-                self._write(access, caller, operation, command, respond)
-            elif access is not None:
-                access.propose(caller, command, self._result_callback(operation, respond, caller))
+            if operation.companion is None:
+                self._start_write(operation, respond, stamp, caller)
             else:
-                self._replica.write(command, self._result_callback(operation, respond, caller))
+                pair = PairedResponse(respond)
+                self._start_write(operation, pair.of_main, stamp, caller)
+                self._start_write(operation.companion, pair.of_companion, None, caller)
         else:
             operation.call(self._replica, self._result_callback(operation, respond, caller))
         return None
+
+    def _start_write(
+        self, write: Write, respond: Respond, stamp: Stamp | None, caller: Caller
+    ) -> None:
+        access = enforced(self._access)
+        command = write.command if stamp is None else stamp(write.command)
+        if access is not None and write.retry is None:
+            self._write(access, caller, write, command, respond)
+        elif access is not None:
+            access.propose(caller, command, self._result_callback(write, respond, caller))
+        else:
+            self._replica.write(command, self._result_callback(write, respond, caller))
 
     def _write(
         self, access: AccessControl, caller: Caller, write: Write, command: Command, respond: Respond,

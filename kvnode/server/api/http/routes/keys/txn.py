@@ -32,10 +32,10 @@ from kvnode.server.api.http.messages import (
     prettify,
 )
 from kvnode.server.api.http.operations import RESULT_TOO_LARGE, Listing, Read, Request, Write
-from kvnode.server.api.http.parameters import IDEMPOTENCY_KEY, READING
+from kvnode.server.api.http.parameters import IDEMPOTENCY_KEY, READING, Parameter
 from kvnode.server.api.http.query_options import QueryOptions
 from kvnode.server.api.http.router import Route
-from kvnode.server.api.http.routes.sessions.session_ids import canonical
+from kvnode.server.api.http.routes.sessions.session_ids import canonical, session_in_query
 from kvnode.server.api.http.unimplemented_options import (
     PRECONDITIONS,
     SELECTORS,
@@ -57,6 +57,7 @@ from kvnode.server.core.catalog.field_rules import (
 )
 from kvnode.server.core.catalog.serializers import Json, check_json, node_json, service_json
 from kvnode.server.core.store.cache.read_cache import DataVersion
+from kvnode.server.core.store.commands.sessions import SessionDestroy
 from kvnode.server.core.store.commands.txn import ADDING_VERBS, WRITING_VERBS, Txn, TxnOp, Verb
 from kvnode.server.core.store.encoding.catalog import AnyRecord, Check, Node, Service
 from kvnode.server.core.store.encoding.records import KVPair, named
@@ -89,6 +90,10 @@ _UNSLICED_PAIRS_MAX: Final = 128
 """A response with more entries is encoded in steps."""
 _PAIRS_PER_STEP: Final = 8
 _WRITE_HEAD: Final = VARY + JSON_TYPE + b"X-Kvnode-Index: %d\r\n"
+_THEN_DESTROY: Final = Parameter(
+    "then-destroy", "Also try to destroy this session, unless it still holds a key."
+)
+_DESTROYED_HEAD: Final = b"X-Kvnode-Session-Destroyed: true\r\n"
 
 
 class TxnRoute:
@@ -99,7 +104,7 @@ class TxnRoute:
 
     def routes(self) -> tuple[Route, ...]:
         """Return the transaction route."""
-        parameters = (*READING, IDEMPOTENCY_KEY)
+        parameters = (*READING, IDEMPOTENCY_KEY, _THEN_DESTROY)
         # Compiled functions have no docstring to take the summary from.
         summary = "Execute several operations atomically"
         route = Route("PUT", "/v1/txn", self.run, parameters, namespaced=True, summary=summary)
@@ -308,8 +313,10 @@ class _TxnBuilder:
             command, self._failing, invalid, self._settings.datacenter, options.pretty
         )
         if self._writes and not invalid and not self._failing:
-            large_result = self._large_result(encoder, body_bytes) if reads else None
-            return Write(command, partial(_written, encoder), large_result=large_result)
+            written = partial(_written, encoder)
+            if reads:
+                return Write(command, written, large_result=self._large_result(encoder, body_bytes))
+            return Write(command, written, companion=_destruction(options))
         evaluate = partial(self._evaluate, encoder)
         return Read(options.fresh() if self._writes else options.validated(), evaluate)
 
@@ -340,6 +347,18 @@ class _TxnBuilder:
         if any(map(_may_be_long, command.ops)):
             return Listing(_Evaluation(encoder, tail), lambda made: _response(head, made.body))
         return _response(head, encoder.body(store.evaluate(command), tail))
+
+
+def _destruction(options: QueryOptions) -> Write | None:
+    """Return the write for ``?then-destroy``. It spares a session with keys, so it starts no lock-delay."""
+    if not _THEN_DESTROY.is_given(options):
+        return None
+    command = SessionDestroy(session_in_query(options, _THEN_DESTROY.name), if_no_keys=True)
+    return Write(command, _destroyed)
+
+
+def _destroyed(result: Result) -> Response:
+    return Response(200, _DESTROYED_HEAD if result.value is True else b"")
 
 
 # -- responses ------------------------------------------------------------------------------------
