@@ -80,7 +80,8 @@ def changes(
         if author and not found["Changes"] and (accessor := await accessor_of(kv, author)):
             found = await read_changes(kv, **query, author=accessor)
         tokens = {each.get("Author", "") for each in found["Changes"] if "AuthorName" not in each}
-        return found, await author_names(kv, tokens - {""})
+        names = _login_names(found["Changes"])
+        return found, await author_names(kv, tokens - {"", *names}) | names
 
     found, names = cluster.call(read)
     listed = found["Changes"][: limit or None]
@@ -94,6 +95,13 @@ def changes(
     emit_lines(line for change in listed for line in _lines(change, names, lines_max))
     for note in _notes(found, listed, has_more=has_more):
         print_message(note)
+
+
+def _login_names(listed: list[Change]) -> dict[str, str]:
+    """Return the latest listed descriptions of login tokens. Each is an author, and would need a request."""
+    logins = (change for change in reversed(listed) if change["Kind"] == "login")
+    names = {each["ID"]: (each["New"] or each["Old"]).get("Description") for each in logins}
+    return {accessor: name for accessor, name in names.items() if accessor and name}
 
 
 def _print_old_rules(cluster: ClusterAccess, index: int) -> None:

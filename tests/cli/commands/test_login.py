@@ -5,12 +5,15 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.client.acl import Acl
 from tests.cli.shared_nodes import Run
 from tests.support.acl.logins import CONFIG, signed
 
 
 @pytest.mark.integration
-def test_login_writes_a_private_token_that_logout_revokes(admin: Run, tmp_path: Path) -> None:
+def test_login_writes_a_private_token_that_logout_revokes(
+    admin: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     admin("acl auth-method create -name ci -type jwt -config -", stdin=json.dumps(CONFIG))
     assert "5m0s" in admin("acl auth-method update -name ci -max-token-ttl 5m").stdout
     rule = admin("acl binding-rule create -method ci -bind-name old").stdout.split()[1]
@@ -25,6 +28,10 @@ def test_login_writes_a_private_token_that_logout_revokes(admin: Run, tmp_path: 
     assert admin(login, token="an expired token").output == ""
     assert sink.stat().st_mode & 0o777 == 0o600
     assert "web (Datacenters" in admin(f"acl token read -self -token-file {sink}", token="").stdout
+    with monkeypatch.context() as patch:  # a request for each author would be slow
+        patch.setattr(Acl, "acl_get", None)
+        change = json.loads(admin("changes --kind login -o json").stdout)["changes"][0]
+    assert change["author_name"] == "token created via login"
     assert "not from a login" in admin("logout", 2).stderr
     admin("logout", token=sink.read_text())
     admin("acl token read -self", 2, token=sink.read_text())
