@@ -7,6 +7,7 @@ import pytest
 
 from kvnode.common.scheduling.steps import finish
 from kvnode.server.api.auth.acl_changes import with_changes
+from kvnode.server.api.http.routes.access import batch_writer
 from kvnode.server.api.http.routes.access.acl_crud import plan_method_removal
 from kvnode.server.core.acl.models import hashed
 from kvnode.server.core.store.admin_log import NOBODY
@@ -141,6 +142,19 @@ async def test_removal_of_an_expired_token_is_not_blamed_on_a_bystander(acl_clie
     expired, _ = await changes(acl_client, "name=brief")
     assert expired["Action"] == "expire"
     assert "Author" not in expired
+
+
+async def test_idle_scans_for_expired_tokens_pause_only_for_a_second(acl_client, monkeypatch):
+    replica, scan = acl_client.node.replica, Mock(wraps=batch_writer.expired_token_rows)
+    now = replica.wall_clock.time()
+    monkeypatch.setattr(batch_writer, "expired_token_rows", scan)
+    monkeypatch.setattr(replica.wall_clock, "time", lambda: now)
+    for _ in range(12):
+        await acl_client.make("token")
+    assert scan.call_count == 10
+    now += 1
+    await acl_client.make("token")
+    assert scan.call_count == 11
 
 
 async def test_reader_sees_only_what_its_token_may_read(acl_client):

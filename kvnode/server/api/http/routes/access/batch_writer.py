@@ -33,6 +33,8 @@ _BATCH_OBJECTS_MAX: Final = 50
 _BATCH_BYTES: Final = 128 * 1024
 _BATCH_CPU_S: Final = 0.005
 """A batch is closed once it has reached ``_BATCH_BYTES``, or has used this much CPU time."""
+_IDLE_SCANS_MAX: Final = 10
+"""How many scans per second may find no expired token. A scan costs a sixth of a login."""
 
 
 @dataclass(frozen=True)
@@ -83,6 +85,8 @@ class BatchWriter:
         self._queue: deque[_Waiting] = deque()
         self._task: asyncio.Task[None] | None = None
         """Runs while the queue is not empty."""
+        self._second = 0
+        self._idle_scans = 0
 
     async def write[T](self, build: Callable[[IndexedRows], Addition[T] | None]) -> T | None:
         """Store an object and return its result, or return None if ``build`` did.
@@ -155,7 +159,7 @@ class BatchWriter:
         expired = None
         if batch.expired is None and first.kind == KINDS[Token]:
             began = time.thread_time()
-            expired = expired_token_rows(source, self._replica, first.row_id)
+            expired = self._expired_rows(source, first.row_id)
             # On a slow machine, this fixed cost could otherwise close every batch after one token.
             batch.deadline += time.thread_time() - began
         part = AclWrite(0, tuple(addition.puts), tuple(expired or ()))
@@ -172,6 +176,17 @@ class BatchWriter:
         batch.changes += part.changes
         batch.size += sum(len(row.document) for row in part.puts)
         batch.size += sum(len(change.old) + len(change.new) for change in part.changes)
+
+    def _expired_rows(self, source: IndexedRows, near: str) -> list[tuple[str, str]]:
+        """Scan for expired tokens, unless the latest scans of this second have found none."""
+        if (second := int(self._replica.wall_clock.time())) != self._second:
+            self._second = second
+            self._idle_scans = 0
+        if self._idle_scans >= _IDLE_SCANS_MAX:
+            return []
+        rows = expired_token_rows(source, self._replica, near)
+        self._idle_scans = 0 if rows else self._idle_scans + 1
+        return rows
 
     async def _propose(self, batch: _Batch) -> int | None:
         """Return the index of the write, or None if the ACLs had changed and the batch must be rebuilt."""

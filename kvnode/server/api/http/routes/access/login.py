@@ -101,7 +101,7 @@ class LoginRoutes:
 
     # -- logging in -----------------------------------------------------------------------------------
 
-    async def login(self, request: Request) -> Response:
+    def login(self, request: Request) -> Coroutine[Any, Any, Response]:
         """Exchange a bearer token for an ACL token."""
         fields = acl_requests.decode_body(request.body, "Login")
         with acl_requests.decoding("Login"):
@@ -113,7 +113,7 @@ class LoginRoutes:
             identity = await self._issuer.authenticator.identify(method, bearer)
             return VerifiedClient(identity, login_accessor(bearer, description), description)
 
-        return await self._issuer.issue(request, name, verify)
+        return self._issuer.issue(request, name, verify)
 
     def logout(self, request: Request) -> Read:
         """Delete the request's token, which must have been created by a login."""
