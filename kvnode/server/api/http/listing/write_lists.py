@@ -144,6 +144,7 @@ class WritesQuery(NamedTuple):
         is_visible = key_filter(view)
         current = before
         write = None
+        skipped = 0
         # The last item ends the oldest write.
         for count, (index, key) in enumerate(chain(log.changes_before(before), [(-1, b"")])):
             if index != current:
@@ -156,9 +157,13 @@ class WritesQuery(NamedTuple):
                 if not limit or count >= _ROWS_MAX:
                     return b"%d" % current
                 current = index
-            if key.startswith(self.prefix) and is_visible(key) and (write or log.has(index)):
-                write = write or WriteSummary(index)
-                write.add(past, key)
+            is_selected = index != skipped and key.startswith(self.prefix) and is_visible(key)
+            if is_selected and (write or log.has(index)):
+                if write is None and self.selection.rules_out(past, key, index):
+                    skipped = index
+                else:
+                    write = write or WriteSummary(index)
+                    write.add(past, key)
                 yield
             elif not count % 16:
                 yield

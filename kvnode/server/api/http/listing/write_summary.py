@@ -15,6 +15,8 @@ _AUTOMATIC: Final = frozenset({Cause.EXPIRE, Cause.SESSION_END})
 _OPERATIONS: Final = {int(cause): cause_json(cause).decode().strip('"') for cause in Cause}
 KINDS: Final = tuple(dict.fromkeys(("create", "change", "delete", *_OPERATIONS.values())))
 """The values of ``kind``: three effects, and the operations."""
+_EXCLUSIVE_KINDS: Final = frozenset({"copy", "move"})
+"""These operations share their write with no other one."""
 
 
 class WriteSummary:
@@ -96,6 +98,13 @@ class WriteFilter(NamedTuple):
     author: str
     """A person's name or the start of an accessor ID, case-folded."""
     kinds: frozenset[str]
+
+    def rules_out(self, past: Past, key: bytes, index: int) -> bool:
+        """Whether one of its changes shows that a write cannot match, so that it needs no summary."""
+        if not self.kinds or not self.kinds <= _EXCLUSIVE_KINDS:
+            return False
+        change = past.change(key, index)
+        return change is not None and _OPERATIONS.get(change.cause) not in self.kinds
 
     def matches(self, write: WriteSummary) -> bool:
         """Whether a write has this author and any of these kinds."""

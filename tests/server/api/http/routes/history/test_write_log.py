@@ -53,6 +53,21 @@ async def test_filters_select_by_end_author_and_kind(client):
         assert (await client.request("GET", f"/log/?{query}")).status == 400, query
 
 
+async def test_moves_and_copies_are_found_among_other_writes(client):
+    await write(client, "PUT", "a/1")
+    await write(client, "PUT", "a/2")
+    copied, moved = [
+        int((await client.request("PUT", f"/v1/kv/{path}&recurse")).headers["x-kvnode-index"])
+        for path in ("b/?copy=a/", "c/?move=a/")
+    ]
+    deleted = await write(client, "DELETE", "b/?recurse")
+    assert await indexes(client, "kind=copy") == [copied]
+    assert await indexes(client, "kind=copy,move") == [moved, copied]
+    assert await indexes(client, "kind=copy,delete-tree") == [deleted, copied]
+    (row,) = (await client.request("GET", "/log/?kind=move")).json["Writes"]
+    assert (row["Index"], row["Created"], row["Deleted"]) == (moved, 2, 2)
+
+
 async def test_end_of_a_session_is_not_a_delete_by_a_client(client):
     session = (await client.request("PUT", "/v1/session/create", '{"Behavior":"delete"}')).json
     await write(client, "PUT", f"lock?acquire={session['ID']}")
