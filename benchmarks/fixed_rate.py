@@ -1,5 +1,6 @@
 """Runs the suites that load the systems as applications do, instead of saturating them."""
 
+import os
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
@@ -21,15 +22,21 @@ _WARM_UP_S = 2.0
 
 
 def run_fleet(
-    suite: str, create: Callable[[Path], Cluster], data_dir: Path, fleet: Fleet, seconds: float
+    suite: str,
+    create: Callable[[Path], Cluster],
+    data_dir: Path,
+    fleet: Fleet,
+    seconds: float,
+    number: int = 0,
 ) -> Measurement | str:
-    """Measure a fleet on a new cluster. Return the result, or the reason why it is void."""
+    """Measure a fleet on a new cluster in round ``number``. Return the result, or why it is void."""
     load = f"{fleet.applications:,} applications"
     measure = measure_per_thousand if fleet.uses_cluster_address else measure_fleet
     progress(f"{suite}, {load}: starting a cluster")
+    os.sync()  # otherwise the nodes' syncs could wait for the writeback of a build or an earlier cluster
     try:
         with running(create, data_dir) as cluster:
-            return _attempt(suite, load, cluster, 0, partial(measure, cluster, fleet, seconds))
+            return _attempt(suite, load, cluster, number, partial(measure, cluster, fleet, seconds))
     except (HarnessError, OSError) as error:
         return _void(f"{suite}, {load}: a cluster did not start: {error}")
 

@@ -27,7 +27,7 @@ class Table(NamedTuple):
     """Replaces the usual description of the figures."""
 
 
-_FLEET_LENGTH = "one run of {fleet_seconds:g} s at rest and {fleet_seconds:g} s of deployment"
+_FLEET_LENGTH = "{fleet_seconds:g} s at rest and {fleet_seconds:g} s of deployment"
 _DEPLOYMENT = [
     Row("replacements_per_s", "Instances replaced per second", is_cost=False),
     Row("watchers_p50_ms", "Delay to the watchers, p50 ms"),
@@ -36,7 +36,7 @@ _DEPLOYMENT = [
 TABLES = {
     "fleet": Table(
         "A fleet that uses the servers directly",
-        _FLEET_LENGTH,
+        "the median of {rounds} runs, each with " + _FLEET_LENGTH,
         [
             Row("rest_millicores", "CPU at rest, millicores"),
             Row("rest_kib_per_s", "Written at rest, KiB/s"),
@@ -47,7 +47,7 @@ TABLES = {
     ),
     "fleet-address": Table(
         "A fleet that uses the cluster's address",
-        _FLEET_LENGTH,
+        "one run of " + _FLEET_LENGTH,
         [
             Row("empty_millicores", "Empty cluster: CPU, millicores"),
             Row("empty_mib", "Empty cluster: memory of the largest node, MiB"),

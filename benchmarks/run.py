@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack
 from datetime import UTC, datetime
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -91,7 +92,7 @@ def parse_options(argv: Sequence[str]) -> argparse.Namespace:
     for flag, names in (("--systems", SYSTEMS), ("--suites", suites), ("--only", LOADS)):
         add(flag, type=_names(names), help=f"some of {', '.join(names)}")
     add("--seconds", type=float, default=5, help="duration of a throughput round; default 5")
-    add("--rounds", type=int, help="default 3; a fleet runs once")
+    add("--rounds", type=int, help="default 3; the suite fleet-address runs once")
     for flag, default, meaning in (
         ("--fleet-sizes", "200,600", "numbers of applications in the suite fleet"),
         ("--fleet-address-sizes", "200,2000", "numbers of applications in the suite fleet-address"),
@@ -155,9 +156,12 @@ def _fleet_suites(
     create: Callable[[Path], Cluster]
     if "fleet" in options.suites:
         for fleet in map(direct_fleet, options.fleet_sizes):
-            for name in systems:
+            # The slowest of 100 replacements decides the p99, so one round can show a single stall.
+            for number, name in product(range(options.rounds), systems):
                 create = partial(SYSTEMS[name], by_lease=options.by_lease)
-                yield run_fleet("fleet", create, options.data_dir, fleet, options.fleet_seconds)
+                yield run_fleet(
+                    "fleet", create, options.data_dir, fleet, options.fleet_seconds, number
+                )
     if "fleet-address" in options.suites and "kvnode" in systems:
         create = partial(LoadBalancedKvnode, by_lease=options.by_lease)
         for fleet in map(address_fleet, options.fleet_address_sizes):
