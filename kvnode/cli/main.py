@@ -14,6 +14,11 @@ CONSUL_VERSION = "1.22.0"
 _CONSUL_BUILD = {
     "Version": CONSUL_VERSION, "Revision": "", "Prerelease": "", "RPC": {"Default": 2, "Min": 2, "Max": 3},
 }  # fmt: skip
+_RARELY_USED = (
+    "_colorize", "bz2", "compression.zstd", "hashlib", "html", "idna", "lzma", "platform", "shellingham",
+    "tempfile", "textwrap", "tokenize",
+)  # fmt: skip
+"""Modules that libraries import at their top, but that few commands use."""
 
 
 def main(argv: Sequence[str] | None = None) -> NoReturn:
@@ -73,7 +78,7 @@ def _run(program: str, words: list[str]) -> NoReturn:
         del words[at:]
     from kvnode.common.process.imports import quick_imports
 
-    with quick_imports():
+    with quick_imports(deferred=_RARELY_USED):
         from kvnode.cli.loader import one_command
 
         app = one_command(words)

@@ -2,17 +2,11 @@
 
 import gc
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from importlib import import_module
 from types import ModuleType
-from typing import Any, Final
-
-_RARELY_USED: Final = (
-    "_colorize", "bz2", "compression.zstd", "hashlib", "html", "idna", "lzma", "platform", "random",
-    "shellingham", "tempfile", "textwrap", "tokenize",
-)  # fmt: skip
-"""Modules that libraries import at their top, but that few commands use."""
+from typing import Any
 
 
 class _DeferredModule(ModuleType):
@@ -32,16 +26,19 @@ class _DeferredModule(ModuleType):
 
 
 @contextmanager
-def quick_imports(*unused: str) -> Iterator[None]:
+def quick_imports(*unused: str, deferred: Iterable[str] = ()) -> Iterator[None]:
     """Import without the garbage collector, and without the optional packages in ``unused``.
 
     Imports create long-lived objects and almost no garbage, so later collections skip those objects too.
     A library that imports an unused package only if it is installed finds it missing. After the block,
-    the package can be imported as usual. Rarely used modules are only loaded when they are first used.
+    the package can be imported as usual.
+
+    The modules in ``deferred`` are loaded at their first use, and each use costs a little more. That suits a
+    command, but not a server.
     """
     hidden = [name for name in unused if name not in sys.modules]
-    deferred = [_DeferredModule(name) for name in _RARELY_USED if name not in sys.modules]
-    sys.modules.update({module.__name__: module for module in deferred})
+    proxies = [_DeferredModule(name) for name in deferred if name not in sys.modules]
+    sys.modules.update({module.__name__: module for module in proxies})
     was_enabled = gc.isenabled()
     gc.disable()
     for name in hidden:
@@ -51,7 +48,7 @@ def quick_imports(*unused: str) -> Iterator[None]:
     finally:
         for name in hidden:
             del sys.modules[name]
-        for module in deferred:
+        for module in proxies:
             module.withdraw()
         gc.freeze()
         if was_enabled:

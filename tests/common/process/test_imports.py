@@ -18,7 +18,7 @@ assert sys.modules["rich"] is rich
 DEFERRING = """
 import sys
 from kvnode.common.process.imports import quick_imports
-with quick_imports():
+with quick_imports(deferred=["html", "lzma", "textwrap"]):
     import html, lzma, shutil
     from textwrap import dedent
 assert not {"html", "lzma"} & set(sys.modules)
