@@ -34,6 +34,7 @@ class TlsTransport(asyncio.Protocol):
     __slots__ = (
         "_eof_pending",
         "_error",
+        "_has_partial_record",
         "_incoming",
         "_input_closed",
         "_is_closing",
@@ -78,6 +79,8 @@ class TlsTransport(asyncio.Protocol):
         self._protocol = _NO_PROTOCOL
         self._socket = cast("asyncio.Transport", None)
         self._timer: asyncio.TimerHandle | None = None
+        self._has_partial_record = True
+        """Whether OpenSSL may hold the beginning of a record."""
         self._is_paused = False
         self._input_closed = False
         """Set once either side has closed. Any further input is discarded."""
@@ -174,14 +177,17 @@ class TlsTransport(asyncio.Protocol):
         """Append the content of each record that ``data`` completes to ``chunks``."""
         self._incoming.write(data)
         try:
-            while self._incoming.pending and not self._input_closed:
-                chunk = self._tls.read(_RECORD_BYTES)
+            while (pending := self._incoming.pending) and not self._input_closed:
+                # The size is allocated, and the content of a whole record is shorter than the record.
+                size = _RECORD_BYTES if self._has_partial_record else min(pending, _RECORD_BYTES)
+                chunk = self._tls.read(size)
+                self._has_partial_record = False
                 if chunk:
                     chunks.append(chunk)
                 else:
                     self._input_closed = True
         except ssl.SSLWantReadError:
-            pass  # the rest of the record has not arrived yet
+            self._has_partial_record = True
 
     def _encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
         sent = self._tls.write(data)

@@ -1,9 +1,11 @@
 """Server-side TLS on asyncio and uvloop: half-close works, and no data is truncated."""
 
 import asyncio
+import random
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from itertools import product
 from typing import cast
 
 import pytest
@@ -166,6 +168,27 @@ def test_client_that_never_closes_is_disconnected(run: Run, files: Files) -> Non
         ):
             await until(lambda: hasattr(application, "transport"))
             application.transport.close()
+            await application.lost.wait()
+
+    run(scenario())
+
+
+def test_records_are_delivered_whole_wherever_the_stream_is_split(run: Run, files: Files) -> None:
+    async def scenario() -> None:
+        application = Application()
+        async with (
+            serve(files, application) as (port, _),
+            HalfOpen(port, trusting(files)) as client,
+        ):
+            client.send(b"ready")
+            await until(lambda: application.received)
+            for size, cut in product((1, 600, 16_384, 40_000), (0, 3, 5, 30, -1)):
+                application.received, sent = b"", random.Random(size).randbytes(size)
+                records = client.encrypt(b"first") + client.encrypt(sent)
+                for part in (records[:cut], records[cut:]):
+                    application.transport.data_received(part)
+                assert application.received == b"first" + sent
+            application.transport.abort()
             await application.lost.wait()
 
     run(scenario())

@@ -42,6 +42,11 @@ class HalfOpen:
         with suppress(OSError):
             await self.writer.wait_closed()
 
+    def encrypt(self, data: bytes) -> bytes:
+        """Return the records of ``data`` without sending them."""
+        self._tls.write(data)
+        return self._outgoing.read()
+
     def send(self, data: bytes = b"", *, close: str = "") -> None:
         """Send ``data`` and optionally one of ``CLOSINGS`` in a single write."""
         if data:

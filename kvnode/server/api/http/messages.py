@@ -16,7 +16,8 @@ from kvnode.common.net.error_codes import ERROR_HEADER, REASON_HEADER, ErrorCode
 from kvnode.errors import Reason
 
 VARY: Final = b"Vary: Accept-Encoding\r\nX-Consul-Default-Acl-Policy: allow\r\n"
-"""The header lines of every response under ``/v1``."""
+"""The first header lines of every response under ``/v1``."""
+_VARY_DENY: Final = VARY.replace(b"allow", b"deny")
 
 JSON_TYPE: Final = b"Content-Type: application/json\r\n"
 TEXT_TYPE: Final = b"Content-Type: text/plain; charset=utf-8\r\n"
@@ -86,7 +87,7 @@ def encode_head(response: Response, more: bytes) -> bytes:
 
 def with_deny_policy(head: bytes) -> bytes:
     """Return the header lines with ``X-Consul-Default-Acl-Policy`` set to ``deny``."""
-    return head.replace(b"-Acl-Policy: allow\r", b"-Acl-Policy: deny\r", 1)
+    return _VARY_DENY + head[len(VARY) :] if head.startswith(VARY) else head
 
 
 Respond = Callable[[Response], None]

@@ -139,7 +139,7 @@ class Listing(NamedTuple):
 class Read:
     """An operation that reads the store at the requested consistency."""
 
-    __slots__ = ("build_response", "options", "v1", "watch")
+    __slots__ = ("build_response", "options", "reusable_bytes", "v1", "watch")
 
     def __init__(
         self,
@@ -150,6 +150,7 @@ class Read:
         ],
         watch: WatchCondition | None = None,
         v1: bool = True,
+        reusable_bytes: int = 0,
     ) -> None:
         """Create a read.
 
@@ -160,11 +161,14 @@ class Read:
                 prepare one, that is executed. Steps may also build a ``Response``.
             watch: The change to wait for first, or None for a read that does not block.
             v1: Whether to use Consul's error format and read headers.
+            reusable_bytes: If not 0, the read holds no data and depends only on the path and the query. It
+                then also serves later requests of any client, and this is the memory that it retains.
         """
         self.options: Final = options
         self.build_response: Final = build_response
         self.watch: Final = watch
         self.v1: Final = v1
+        self.reusable_bytes: Final = reusable_bytes
 
     def fresh(self) -> Read:
         """Return this read with default consistency and without blocking."""

@@ -76,6 +76,12 @@ def parse_options(raw: bytes) -> QueryOptions:
     return options
 
 
+def size_of(options: QueryOptions) -> int:
+    """Estimate the memory of parsed options, and of one copy of their values, in bytes."""
+    texts = [text for name, values in options.values.items() for text in (name, *values)]
+    return 400 + sum([160 + 8 * len(text) for text in texts])
+
+
 def _parse(raw: bytes) -> QueryOptions:
     values = parse_query(raw)
     given = QueryOptions(values, Consistency.DEFAULT, b"leader", 0.0, 0, WAIT_DEFAULT_S, False)
@@ -121,13 +127,18 @@ def namespace_error(values: dict[str, list[str]], allowed: str = "") -> str:
     return ""
 
 
+def names_namespace(headers: Mapping[str, str]) -> bool:
+    """Whether a header names a namespace or a partition, which may be the default one."""
+    return _NAMESPACE in headers or _PARTITION in headers
+
+
 def reject_namespace(headers: Mapping[str, str]) -> None:
     """Reject a header that selects a namespace or a partition. ``QueryOptions.enterprise`` covers the query.
 
     Raises:
         ApiError: A header names a namespace or a partition other than the default.
     """
-    if _NAMESPACE not in headers and _PARTITION not in headers:
+    if not names_namespace(headers):
         return
     for header, feature in ((_NAMESPACE, "Namespaces"), (_PARTITION, "Partitions")):
         value = headers.get(header)
@@ -141,11 +152,3 @@ NO_OPTIONS: Final = QueryOptions({}, Consistency.DEFAULT, b"leader", 0.0, 0, WAI
 """The options of an empty query string."""
 LOCAL = NO_OPTIONS._replace(consistency=Consistency.LOCAL, effective=b"stale")
 """The options for reading this node's local state."""
-
-
-def secret_of(query: bytes, in_headers: str) -> str:
-    """Return the request's token secret. The query parameter takes precedence over headers, as in
-    Consul.
-    """
-    tokens = parse_options(query).values.get("token")
-    return (tokens[0] if tokens else "") or in_headers

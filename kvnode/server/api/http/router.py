@@ -17,7 +17,7 @@ from kvnode.common.net.error_codes import ErrorCode
 from kvnode.errors import Reason
 from kvnode.server.api.http.bodies import Stream
 from kvnode.server.api.http.messages import VARY, Response, error_head, own_text, text, warning_head
-from kvnode.server.api.http.operations import Operation, Request
+from kvnode.server.api.http.operations import Operation, Read, Request
 from kvnode.server.api.http.parameters import Parameter
 from kvnode.server.api.http.paths import redirect, resolve, unquote
 from kvnode.server.api.http.route_permissions import data_permissions_only
@@ -182,6 +182,7 @@ class RouteMatch:
         "may_stream",
         "path",
         "priority",
+        "read",
         "response",
         "rest",
         "route",
@@ -207,6 +208,8 @@ class RouteMatch:
         """The header lines with the ignored parameters and the route's warning, or empty. They are not
         sent with status 400, because the handler may have rejected one of the parameters.
         """
+        self.read: Read | None = None
+        """The operation that the handler has returned for this path and query, if it is reusable."""
 
 
 def _no_handler(_request: Request) -> Response:

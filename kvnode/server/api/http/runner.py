@@ -55,7 +55,7 @@ from kvnode.server.api.http.route_permissions import (
     data_permissions_only,
     no_permission,
 )
-from kvnode.server.api.http.router import HandlerResult, Route
+from kvnode.server.api.http.router import HandlerResult, Route, RouteMatch
 from kvnode.server.api.http.unimplemented_options import IF_MATCH, IF_NONE_MATCH
 from kvnode.server.core.acl.authorizer import Authorizer
 from kvnode.server.core.acl.filtered_store import require_permissions, unreadable_prefix
@@ -119,12 +119,12 @@ class Runner:
         return identity_of(self._access, caller.secret) or caller.address
 
     def dispatch(
-        self, route: Route, request: Request, respond: Respond
+        self, found: RouteMatch, request: Request, respond: Respond
     ) -> BlockingQuery | asyncio.Task[Response | Stream] | None:
         """Authorize a request, call its route's handler, and start the operation.
 
         Args:
-            route: The route that matched.
+            found: The route that matched. It retains a reusable read, for ``repeat``.
             request: The complete request.
             respond: Receives the response, possibly during this call, unless a task is returned.
 
@@ -136,8 +136,8 @@ class Runner:
             ApiError: The request is invalid.
             KvnodeError: The request failed.
         """
+        route, access = found.route, self._access
         _check_namespace(route, request)
-        access = self._access
         if access is not None and (
             _awaits_restrictions(access, route)
             or self._try_authorize(access, route, request) is not None
@@ -159,11 +159,30 @@ class Runner:
         caller = caller_of(request)
         stamp = None if request.method == "GET" else self._stamp(route, request)
         if isinstance(operation, Read) and operation.watch is None:
-            view = self._replica.read_now(operation.options.consistency)
-            if view is not None:
-                self._read(operation, respond, caller, view, None)
-                return None
+            if operation.reusable_bytes:
+                found.read = operation
+            self._read_soon(operation, respond, caller)
+            return None
         return self.start(operation, respond, stamp, caller)
+
+    def repeat(self, read: Read, respond: Respond, caller: Caller) -> bool:
+        """Start the read of an earlier request again. Return False if ``dispatch`` must be called instead.
+
+        Only routes that declare no permissions have reusable reads, and the store authorizes their data.
+        """
+        if self._access is not None and not self._access.is_known:
+            return False
+        self._read_soon(read, respond, caller)
+        return True
+
+    def _read_soon(self, read: Read, respond: Respond, caller: Caller) -> None:
+        """Start a read that does not block. If it need not wait, it completes during this call."""
+        consistency = read.options.consistency
+        view = self._replica.read_now(consistency)
+        if view is None:
+            self._replica.read(consistency, self._read_callback(read, respond, caller))
+        else:
+            self._read(read, respond, caller, view, None)
 
     async def run(self, route: Route, request: Request) -> Response | Stream:
         """Authorize a request, call its route's handler, and wait for the response.
@@ -521,7 +540,11 @@ class Runner:
             if isinstance(result, ReadResult):
                 response = _read_response(read, view, result)
             elif isinstance(result, Listing):
-                if access is not None and isinstance(result.wanted, KeyListQuery):
+                if (
+                    access is not None
+                    and access.restrictions.acl_enable_key_list_policy
+                    and isinstance(result.wanted, KeyListQuery)
+                ):
                     require_permissions(
                         store, [Permission("key", Access.LIST, result.wanted.prefix)]
                     )
@@ -601,7 +624,9 @@ class Runner:
         ):
             access.refused(caller, unreadable_prefix(wanted.prefix))
         try:
-            result = listing.build_response(value_or_raise(listed, error))
+            if listed is None:
+                listed = value_or_raise(listed, error)
+            result = listing.build_response(listed)
             response = (
                 _read_response(read, view, result) if isinstance(result, ReadResult) else result
             )

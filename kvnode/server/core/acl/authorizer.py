@@ -19,6 +19,7 @@ _FEW_KEYS: Final = 1000
 policy.
 """
 _SEARCHED_RULES_MAX: Final = 64
+_START: Final = itemgetter(0)
 
 
 class _ResourceRules:
@@ -253,6 +254,15 @@ class Authorizer:
         """Whether the rules allow reading some key under a prefix, regardless of which keys exist."""
         return next(self._readable_below(prefix), None) is not None
 
+    def reads_all_below(self, prefix: bytes) -> bool:
+        """Whether the rules allow reading every key under a prefix. This takes logarithmic time."""
+        ranges = self.readable_keys()
+        at = bisect_right(ranges, prefix, key=_START) - 1
+        if at < 0:
+            return False
+        end = ranges[at][1]
+        return end is None or (end > prefix and not end.startswith(prefix))
+
     def hidden_below(self, prefix: bytes) -> Iterator[Range]:
         """Yield the ranges of keys under a prefix that may not be read, in order."""
         start, stop = prefix, successor(prefix)
@@ -268,7 +278,7 @@ class Authorizer:
     def _readable_below(self, prefix: bytes) -> Iterator[Range]:
         """Yield the readable ranges that overlap the keys under a prefix."""
         ranges, stop = self.readable_keys(), successor(prefix)
-        for at in range(max(0, bisect_right(ranges, prefix, key=itemgetter(0)) - 1), len(ranges)):
+        for at in range(max(0, bisect_right(ranges, prefix, key=_START) - 1), len(ranges)):
             begin, end = ranges[at]
             if stop is not None and begin >= stop:
                 return

@@ -26,6 +26,8 @@ def key_viewer(at: ReadableStore | View, prefix: bytes) -> Hashable:
     if rules is None:
         return at.viewer
     rules.audit_list("key", prefix)
+    if rules.reads_all_below(prefix):
+        return _EVERYTHING
     hidden = tuple(islice(rules.hidden_below(prefix), _RANGES_MAX + 1))
     return hidden if len(hidden) <= _RANGES_MAX else at.viewer
 

@@ -81,6 +81,8 @@ def test_ranges_agree_with_the_rules_for_every_key() -> None:
         found = [pair.key for pair in store.evaluate(command).pairs]
         assert found == [key for tree in expected for key in tree], rules
         assert list(map(authorizer.reads_any_below, prefixes)) == list(map(bool, expected)), rules
+        is_whole = [not any(authorizer.hidden_below(prefix)) for prefix in prefixes]
+        assert list(map(authorizer.reads_all_below, prefixes)) == is_whole, rules
 
 
 async def test_key_list_policy_covers_every_way_to_enumerate_keys(start) -> None:

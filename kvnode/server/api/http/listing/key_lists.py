@@ -11,7 +11,7 @@ from kvnode.server.api.http.messages import json_string
 from kvnode.server.core.acl.filtered_store import reads_any_below
 from kvnode.server.core.acl.viewers import key_viewer
 from kvnode.server.core.store.cache.read_cache import DataVersion
-from kvnode.server.core.store.encoding.records import decode_key, ttl_of
+from kvnode.server.core.store.encoding.records import decode_key, named, ttl_of
 from kvnode.server.core.store.lists.reading import list_version, read_list
 from kvnode.server.core.store.lists.sources import PrefixKeys
 from kvnode.server.core.store.paging import PageRequest
@@ -69,7 +69,8 @@ class KeyListQuery(NamedTuple):
         return body, _indexed(view, read_list(view, viewer, self._keys(), body.add, take_all))
 
     def _keys(self) -> PrefixKeys:
-        return PrefixKeys(self.prefix, self.encoder(), b"" if self.entries else self.separator)
+        separator = b"" if self.entries else self.separator
+        return named(PrefixKeys, (self.prefix, self.encoder(), separator))
 
     def encoder(self) -> Encoder:
         """Return the function that encodes an item."""

@@ -13,16 +13,18 @@ import structlog
 from kvnode.common.net.error_codes import ERROR_HEADER
 from kvnode.common.process.logs import ACCESS_EVENT
 from kvnode.server.api.auth.enforcer import AccessControl
-from kvnode.server.api.http.query_options import secret_of
 from kvnode.server.api.http.router import Group
-from kvnode.server.api.http.server.headers import RequestHead, is_blocking
+from kvnode.server.api.http.server.headers import RequestHead
 
 _LOG = structlog.get_logger("kvnode.access")
 
 CLIENT_CLOSED: Final = 499
 """The status that is logged if the client disconnects while its request waits, as in nginx."""
 PATH_CHARACTERS_MAX: Final = 256
-_TRACEPARENT: Final = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}(?=-|\Z)")
+_TRACEPARENT: Final = re.compile(
+    rb"^traceparent:[ \t]*([0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2})(?:-|[ \t]*\r)",
+    re.IGNORECASE | re.MULTILINE,
+)
 """The fields that every version of W3C Trace Context begins with."""
 _ERROR_CODE: Final = re.compile(ERROR_HEADER.encode() + rb": (\w+)")
 
@@ -63,8 +65,10 @@ class AccessLog:
         if self._selects(status):
             request_id = request_id or secrets.token_hex(16)
             error = _ERROR_CODE.search(response_head)
-            trace = _TRACEPARENT.match(head.headers.fields.get("traceparent", "").lower())
-            path = head.path.decode("utf-8", "replace")  # the router rejects control characters
+            trace = _TRACEPARENT.search(head.block)
+            path = head.line.path.decode(
+                "utf-8", "replace"
+            )  # the router rejects control characters
             route = head.found.route
             fields = {
                 "client": client,
@@ -74,11 +78,11 @@ class AccessLog:
                 "status": status,
                 "error": error[1].decode() if error else None,
                 "seconds": round(seconds, 6),
-                "blocking": is_blocking(head) or None,
+                "blocking": head.line.is_blocking or None,
                 "bytes": size,
                 "accessor": self._accessor(head),
                 "request_id": request_id,
-                "traceparent": trace[0] if trace else None,
+                "traceparent": trace[1].decode().lower() if trace else None,
             }
             _LOG.info(ACCESS_EVENT, **{k: v for k, v in fields.items() if v is not None})
         return b"X-Request-Id: %b\r\n" % request_id.encode() if request_id else b""
@@ -96,4 +100,4 @@ class AccessLog:
     def _accessor(self, head: RequestHead) -> str | None:
         if self._access is None or not self._access.is_enabled:
             return None
-        return self._access.accessor(secret_of(head.query, head.headers.secret))
+        return self._access.accessor(head.secret)

@@ -20,7 +20,7 @@ from kvnode.server.api.http.messages import Response, header_pairs, with_deny_po
 from kvnode.server.api.http.operations import Request
 from kvnode.server.api.http.router import Route
 from kvnode.server.api.http.server.delegation import DelegatedRequest
-from kvnode.server.api.http.server.headers import bad_request, configured_head, is_blocking
+from kvnode.server.api.http.server.headers import bad_request, configured_head
 from kvnode.server.api.http.server.pipeline import Exchange, Pipeline, error_response
 from kvnode.server.api.http.server.streams import Streams
 from kvnode.server.api.http.server.uploads import Uploads, send_continue, translate_body_errors
@@ -66,7 +66,7 @@ class AiohttpHandler:
         head = delegated.head
         exchange = Exchange(self._pipeline, delegated.client, head)
         close = exchange.rejection is not None
-        if is_blocking(head):
+        if head.line.is_blocking:
             delegated.begin_wait()
         try:
             response = exchange.rejection or head.found.response
@@ -88,7 +88,7 @@ class AiohttpHandler:
         try:
             headers = self._headers(exchange.begin_stream(result))
             reply = web.StreamResponse(status=result.status, headers=headers)
-            if self._pipeline.closing or head.is_http10:  # HTTP/1.0 has no chunks
+            if self._pipeline.closing or head.line.is_http10:  # HTTP/1.0 has no chunks
                 reply.force_close()
             if result.endless:
                 shares.add(user, exchange, delegated.shed)
@@ -147,7 +147,7 @@ class AiohttpHandler:
         if exchange.delay(body, resumed.set):
             delegated.begin_wait()
             await resumed.wait()
-            delegated.waits = is_blocking(delegated.head)
+            delegated.waits = delegated.head.line.is_blocking
 
     async def _run(self, delegated: DelegatedRequest, request: Request) -> Response | Stream:
         """Run the handler. An endless stream is rejected if ``streams_max`` is reached."""

@@ -119,7 +119,7 @@ class DelegatedRequest(asyncio.Transport):
             b"%b / HTTP/1.%d\r\nHost: kvnode\r\nConnection: %b\r\n%b\r\n\r\n"
             % (
                 head.method.encode() if head.method != "CONNECT" else b"GET",  # never open a tunnel
-                not head.is_http10,
+                not head.line.is_http10,
                 b"close" if self.is_last else b"keep-alive",
                 framing,
             )

@@ -4,20 +4,23 @@ Both servers use the result, so they cannot disagree about a request. As in Go's
 contain raw UTF-8, and the first value of a repeated header applies. Unlike there, a bare line feed is
 rejected, because a proxy in front of the node may not treat it as the end of a line.
 
-Clients repeat their headers and often their request line, so each of the two is cached.
+Clients repeat their headers and often their request line, so each of the two is cached. A cached line also
+retains its parsed read (``RouteMatch.read``). Decision 0029 describes how the caches work together.
 """
 
 import re
 from collections.abc import Mapping
+from sys import intern
 from typing import Final, final
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 from multidict import CIMultiDict, CIMultiDictProxy, istr
 
+from kvnode.common.repeat_cache import RepeatCache
 from kvnode.server.api.http.key_parameters import ACQUIRE, QUEUE
 from kvnode.server.api.http.messages import TEXT_TYPE, Response
 from kvnode.server.api.http.parameters import HASH
-from kvnode.server.api.http.query_options import parse_options
+from kvnode.server.api.http.query_options import QueryOptions, names_namespace, parse_options
 from kvnode.server.api.http.router import Router
 from kvnode.server.api.http.unimplemented_options import IF_MATCH, IF_NONE_MATCH
 
@@ -31,10 +34,16 @@ URL_TOO_LONG: Final = Response(
 )
 HEADERS_TOO_LARGE: Final = Response(431, TEXT_TYPE, b"the request headers are too large\n")
 
-_CACHED_BLOCK_BYTES_MAX: Final = 768
-_CACHED_LINE_BYTES_MAX: Final = 256
-_CACHED_MAX: Final = 256
-"""The number of cached request lines, and of cached header blocks."""
+LINES_BYTES_MAX: Final = 7 * 1024 * 1024
+"""The memory of the cached request lines."""
+_BLOCKING_LINES_BYTES_MAX: Final = 256 * 1024
+"""The lines of blocking queries have their own small cache, because the next change outdates their index."""
+_BLOCKS_BYTES_MAX: Final = 1024 * 1024
+_TRACE_LINES: Final = re.compile(
+    rb"\r\n(?i:traceparent|tracestate|baggage|b3|sentry-trace|uber-trace-id|x-amzn-trace-id"
+    rb"|x-cloud-trace-context|x-b3-[a-z]+|x-datadog-[a-z-]+):[ -~]*(?=\r\n[^ \t])"
+)
+"""Valid header lines that differ in each request and never affect its response."""
 _ASCII: Final = bytes([byte if byte < 128 else ord("x") for byte in range(256)])
 """A translation table that hides non-ASCII bytes from llhttp, which rejects them in a target."""
 _REQUEST_ID: Final = re.compile(r"[ -~]{1,128}")
@@ -70,7 +79,7 @@ class ParsedHeaders:
     def __init__(self, fields: Mapping[str, str], *, close: bool) -> None:
         """Interpret the header fields, which llhttp has validated."""
         self.fields: Final = fields
-        """The values by case-insensitive name."""
+        """The values by case-insensitive name, without the headers of distributed tracing."""
         self.close: Final = close
         """Whether the client closes the connection after this request."""
         length = fields[_CONTENT_LENGTH].lstrip("0") if _CONTENT_LENGTH in fields else ""
@@ -81,6 +90,7 @@ class ParsedHeaders:
         """Whether a body of known length follows without an interim response."""
         self.host: Final = fields.get(_HOST, "")
         self.is_from_browser: Final = _ORIGIN in fields or _SITE in fields
+        self.names_namespace: Final = names_namespace(fields)
         self.is_conditional: Final = IF_MATCH in fields or IF_NONE_MATCH in fields
         self.is_form: Final = fields.get(_CONTENT_TYPE, "").startswith("multipart/form-data")
         secret = fields[_TOKEN].strip() if _TOKEN in fields else ""
@@ -96,42 +106,62 @@ class ParsedHeaders:
 
 
 @final
-class _RequestLine:
+class RequestLine:
     """A valid request line and its route."""
 
-    def __init__(self, method: str, target: bytes, is_http10: bool, router: Router) -> None:
+    __slots__ = (
+        "found", "is_blocking", "is_cached", "is_http10", "is_pretty", "method", "path", "query", "raw",
+        "secret",
+    )  # fmt: skip
+
+    def __init__(self, raw: bytes, method: str, target: bytes, router: Router) -> None:
         path, _, query = target.partition(b"?")
+        options = parse_options(query)
+        tokens = options.values.get("token")
+        self.raw: Final = raw
         self.method: Final = method
         self.path: Final = path
         self.query: Final = query
-        self.is_http10: Final = is_http10
+        self.is_http10: Final = raw.endswith(b" HTTP/1.0")
         self.found: Final = router.find(method, path, query)
+        self.secret: Final = tokens[0] if tokens else ""
+        self.is_blocking: Final = bool(query) and _is_blocking(method, options)
+        """Whether it asks to wait for a change or a lock. With ``index=0`` it is an ordinary read."""
+        self.is_pretty: Final = options.pretty
+        self.is_cached = False
+
+
+def _is_blocking(method: str, options: QueryOptions) -> bool:
+    if method != "GET":
+        return QUEUE.is_given(options) and ACQUIRE.is_given(options)
+    return options.index > 0 or bool(HASH.text(options))
 
 
 @final
 class RequestHead:
     """A valid request line with its header lines. The path and the query are still encoded."""
 
-    def __init__(self, line: _RequestLine, headers: ParsedHeaders) -> None:
+    __slots__ = ("block", "found", "headers", "line", "method", "secret")
+
+    def __init__(self, line: RequestLine, headers: ParsedHeaders, block: bytes) -> None:
+        self.line: Final = line
         self.method: Final = line.method
-        self.path: Final = line.path
-        self.query: Final = line.query
-        self.is_http10: Final = line.is_http10
         self.found: Final = line.found
         self.headers: Final = headers
+        self.block: Final = block
+        """The header lines as received."""
+        self.secret: Final = line.secret or headers.secret
+        """The token secret, or empty. The query parameter takes precedence over headers, as in Consul."""
 
 
-def is_blocking(head: RequestHead) -> bool:
-    """Whether a request asks to wait for a change or a lock. With ``index=0`` it is an ordinary read."""
-    if head.method != "GET":
-        if b"queue" not in head.query:
-            return False
-        options = parse_options(head.query)
-        return QUEUE.is_given(options) and ACQUIRE.is_given(options)
-    if not (b"index=" in head.query or b"hash=" in head.query):
-        return False
-    options = parse_options(head.query)
-    return options.index > 0 or bool(HASH.text(options))
+def _line_size(raw: bytes, line: RequestLine) -> int:
+    read = line.found.read
+    size = 380 + 3 * len(raw) + len(line.found.advice_head)
+    return size if read is None else size + read.reusable_bytes
+
+
+def _block_size(block: bytes, headers: ParsedHeaders) -> int:
+    return 600 + 3 * len(block) + 160 * len(headers.fields)
 
 
 class _Fields:
@@ -149,9 +179,10 @@ class HeadParser:
 
     def __init__(self, router: Router) -> None:
         self.router = router
-        self._lines: dict[bytes, _RequestLine] = {}
-        self._blocks: dict[bytes, ParsedHeaders] = {}
-        self._http10_blocks: dict[bytes, ParsedHeaders] = {}
+        self._lines = RepeatCache(LINES_BYTES_MAX, _line_size)
+        self._blocking_lines = RepeatCache(_BLOCKING_LINES_BYTES_MAX, _line_size)
+        self._blocks = RepeatCache(_BLOCKS_BYTES_MAX, _block_size)
+        self._http10_blocks = RepeatCache(_BLOCKS_BYTES_MAX, _block_size)
         """The same lines have another meaning in HTTP/1.0."""
         self._fields = _Fields()
         # Creating a parser costs more than using it, so each is reused while it is between two requests.
@@ -165,30 +196,35 @@ class HeadParser:
             line: The request line, without its CRLF.
             block: The header lines and the empty line that follows them.
         """
-        known = self._lines.get(line)
+        known = self._lines.get(line) or self._blocking_lines.get(line)
         if known is None:
             parsed = self._parse_line(line)
             if isinstance(parsed, Response):
                 return parsed
             known = parsed
-            if len(line) <= _CACHED_LINE_BYTES_MAX:
-                if len(self._lines) >= _CACHED_MAX:
-                    self._lines.clear()
-                self._lines[line] = known
+        else:
+            known.is_cached = True
         blocks = self._http10_blocks if known.is_http10 else self._blocks
         headers = blocks.get(block)
         if headers is None:
-            fields = self._parse_block(block, known.is_http10)
-            if isinstance(fields, Response):
-                return fields
-            headers = fields
-            if len(block) <= _CACHED_BLOCK_BYTES_MAX:
-                if len(blocks) >= _CACHED_MAX:
-                    blocks.clear()
-                blocks[block] = headers
-        return RequestHead(known, headers)
+            if len(block) > LINES_MAX and block.count(b"\n") > LINES_MAX + 1:
+                return HEADERS_TOO_LARGE
+            untraced = _TRACE_LINES.sub(b"", b"\r\n" + block)[2:]
+            headers = blocks.get(untraced)
+            if headers is None:
+                fields = self._parse_block(untraced, known.is_http10)
+                if isinstance(fields, Response):
+                    return fields
+                headers = fields
+                blocks.offer(untraced, headers)
+        return RequestHead(known, headers, block)
 
-    def _parse_line(self, line: bytes) -> _RequestLine | Response:
+    def offer(self, line: RequestLine) -> None:
+        """Cache a line if clients repeat it. Its handler must have run, which determines its size."""
+        if not line.is_cached:
+            (self._blocking_lines if line.is_blocking else self._lines).offer(line.raw, line)
+
+    def _parse_line(self, line: bytes) -> RequestLine | Response:
         is_http10 = not line.endswith(b" HTTP/1.1")
         if is_http10 or 10 in line or not self._is_valid(line):  # 10 is the line feed
             error = check_start(line + b"\r\n")
@@ -203,7 +239,7 @@ class HeadParser:
             if origin is None:
                 return bad_request("invalid request target")
             target = b"/" + target[origin.end() :].removeprefix(b"/")
-        return _RequestLine(words[0].decode(), target, is_http10, self.router)
+        return RequestLine(line, intern(words[0].decode()), target, self.router)
 
     def _is_valid(self, line: bytes) -> bool:
         """Check an HTTP/1.1 request line as a request without headers."""
@@ -215,8 +251,6 @@ class HeadParser:
         return True
 
     def _parse_block(self, block: bytes, is_http10: bool) -> ParsedHeaders | Response:
-        if len(block) > LINES_MAX and block.count(b"\n") > LINES_MAX + 1:
-            return HEADERS_TOO_LARGE
         parser = self._block_parser or HttpRequestParser(self._fields)
         self._block_parser = None
         self._fields.pairs.clear()

@@ -13,6 +13,7 @@ from kvnode.common.net.addresses import canonical_ip
 from kvnode.common.net.api_error import ApiError
 from kvnode.common.net.error_codes import REASON_HEADER, ErrorCode
 from kvnode.errors import KvnodeError, LimitExceeded, Reason
+from kvnode.server.api.auth.audit import Caller
 from kvnode.server.api.auth.enforcer import AccessControl
 from kvnode.server.api.auth.users import identity_of
 from kvnode.server.api.http import errors
@@ -28,13 +29,12 @@ from kvnode.server.api.http.messages import (
 )
 from kvnode.server.api.http.operations import Request
 from kvnode.server.api.http.parameters import CONDITIONAL_HEADERS
-from kvnode.server.api.http.query_options import parse_options, secret_of
 from kvnode.server.api.http.request_counters import BLOCKING, OVERLOAD, STREAM, RequestCounters
 from kvnode.server.api.http.router import Group, Priority, Route
 from kvnode.server.api.http.runner import Runner
 from kvnode.server.api.http.server.access_log import CLIENT_CLOSED, AccessLog
 from kvnode.server.api.http.server.compression import Compressor, accepts_gzip
-from kvnode.server.api.http.server.headers import RequestHead, is_blocking
+from kvnode.server.api.http.server.headers import RequestHead
 from kvnode.server.api.http.server.host_names import HostNames
 from kvnode.server.api.http.server.perimeter import Perimeter
 from kvnode.server.api.http.server.rate_limit import ClientLimits
@@ -227,14 +227,9 @@ class Client:
         return 1 if is_small else 0
 
 
-def secret_in(head: RequestHead) -> str:
-    """Return the token secret of a request, or an empty string."""
-    return secret_of(head.query, head.headers.secret) if head.query else head.headers.secret
-
-
 def is_urgent(head: RequestHead) -> bool:
     """Whether a request may use the capacity that is reserved for renewals, operators and probes."""
-    return head.found.priority is not Priority.NORMAL and not is_blocking(head)
+    return head.found.priority is not Priority.NORMAL and not head.line.is_blocking
 
 
 def is_never_rejected(head: RequestHead) -> bool:
@@ -266,7 +261,7 @@ class Exchange:
         self._client = client
         self._label = head.found.route.path
         """The route in the metrics and the access log, or the reason why the request was not admitted."""
-        self._secret = secret_in(head)
+        self._secret = head.secret
         self._user = client.user
         self._token = client.reported_token(self._secret)
         self._uncompressed_bytes = 0
@@ -290,7 +285,7 @@ class Exchange:
         admission.enter()
         self._user.requests += 1
         self._count_usage(WRITES if head.method in _WRITES else READS, 1)
-        if head.query and is_blocking(head):
+        if head.line.is_blocking:
             self._count_watcher(1)
 
     def _count_usage(self, kind: int, amount: int) -> None:
@@ -405,11 +400,19 @@ class Exchange:
     def request(self, body: bytes, upload: Upload | None = None) -> Request:
         """Build the input of the route's handler."""
         head, found, address = self.head, self.head.found, self._client.address
-        secret = ANONYMOUS if found.route.ignores_token else self._secret
+        secret = self._authorizing_secret()
         return named(Request, (
-            head.method, found.path, head.query, head.headers.fields, body, upload, found.rest, secret,
+            head.method, found.path, head.line.query, head.headers.fields, body, upload, found.rest, secret,
             self._pipeline.runner.store_of(secret, address), address, found.route.path,
         ))  # fmt: skip
+
+    def caller(self) -> Caller:
+        """Return ``request(body).caller``, without building the request."""
+        head, secret = self.head, self._authorizing_secret()
+        return named(Caller, (secret, self._client.address, head.method, head.found.route.path))
+
+    def _authorizing_secret(self) -> str:
+        return ANONYMOUS if self.head.found.route.ignores_token else self._secret
 
     def wants_gzip(self, response: Response) -> bool:
         """Whether to pass the response through ``Pipeline.compressor`` before ``finish``.
@@ -421,7 +424,7 @@ class Exchange:
         return (
             len(response.body) > LARGE_RESPONSE_BYTES
             and accepts_gzip(head.headers.fields.get("Accept-Encoding", ""))
-            and not parse_options(head.query).pretty
+            and not head.line.is_pretty
         )
 
     def should_disconnect(self, response: Response) -> bool:
@@ -442,7 +445,7 @@ class Exchange:
         ``AdmissionControl.response_bytes`` until the server subtracts it.
         """
         head = self.head
-        if head.query and parse_options(head.query).pretty:
+        if head.line.is_pretty:
             try:
                 response = prettified(response)
             except Exception as error:  # noqa: BLE001  # the client must get a response

@@ -7,17 +7,22 @@ number of clients (RC-67). The least recently used entry is evicted first.
 
 from collections import OrderedDict
 from collections.abc import Hashable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, final
 
+from kvnode.common.repeat_cache import RepeatCache
 from kvnode.server.core.store.cache.watches import RowWatch, RowWatches
+from kvnode.server.core.store.encoding.records import KV
 from kvnode.server.core.store.engine import RowSource
 
 BYTES_MAX: Final = 48 * 1024 * 1024
-"""The size limit of the whole cache."""
+"""The size limit of the whole cache, except for single keys."""
 PART_BYTES_MAX: Final = 16 * 1024 * 1024
 """The size limit of the items of one entry, and of its responses. A larger list is read again for each
 request.
 """
+KEYS_BYTES_MAX: Final = 5 * 1024 * 1024
+"""The size limit of the single keys."""
+_KV: Final = KV[0]
 _ENTRY_BYTES: Final = 1500
 _RESPONSE_BYTES: Final = 256
 _CHANGE_BYTES: Final = 200
@@ -38,6 +43,21 @@ class DataVersion(NamedTuple):
     """See ``ReadableStore.viewer``."""
     rows: str | CacheEntry = ""
     """The list or the group of tables that ``index`` refers to, or empty for all tables."""
+
+
+@final
+class EncodedKey:
+    """The JSON of a key, and the index of its read. Both are the same for every token that may read it."""
+
+    __slots__ = ("body", "index")
+
+    def __init__(self, index: int, body: bytes) -> None:
+        self.index: Final = index
+        self.body: Final = body
+
+
+def _key_size(key: bytes, encoded: EncodedKey) -> int:
+    return 200 + len(key) + len(encoded.body)
 
 
 class ListItems:
@@ -81,10 +101,12 @@ class ReadCache:
 
     Attributes:
         bytes: The estimated memory of all entries.
+        keys: The current state of single keys. A reader must authorize the key first.
     """
 
     def __init__(self) -> None:
         self.bytes = 0
+        self.keys: Final = RepeatCache(KEYS_BYTES_MAX, _key_size)
         self._entries: OrderedDict[Hashable, CacheEntry] = OrderedDict()
         self._watches = RowWatches()
 
@@ -155,11 +177,16 @@ class ReadCache:
 
     def note(self, written: dict[bytes, bytes | None], index: int, state: RowSource) -> None:
         """Record a committed batch (see ``RowWatches.note``)."""
+        if self.keys.size:
+            for raw in written:
+                if raw[0] == _KV:
+                    self.keys.discard(raw[1:])
         for watch in self._watches.note(written, index, state):
             self._evict(self._entries[watch.owner])
 
     def clear(self) -> None:
         """Evict all entries."""
+        self.keys.clear()
         for entry in list(self._entries.values()):
             self._evict(entry)
 

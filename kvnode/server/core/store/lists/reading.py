@@ -12,6 +12,7 @@ from kvnode.server.core.store.cache.read_cache import (
     ListItems,
 )
 from kvnode.server.core.store.cache.watches import PREFIX_BYTES_MAX
+from kvnode.server.core.store.encoding.records import named
 from kvnode.server.core.store.lists.sources import ItemSource, Sized
 from kvnode.server.core.store.readable import ReadableStore
 from kvnode.server.core.store.view import View
@@ -33,11 +34,10 @@ def list_version(store: ReadableStore, viewer: Hashable, source: ItemSource) -> 
     if entry is None or entry.watch is None:
         return store.data_version
     watch, items = entry.watch, entry.items
-    if items is not None and items.index and not watch.changed:
-        return DataVersion(watch.changed_at, "", entry)
-    # The list reports the index of a table, or may do so after its changes.
-    watch.changed_at = max(watch.changed_at, source.table_index(store))
-    return DataVersion(watch.changed_at, "", entry)
+    if items is None or not items.index or watch.changed:
+        # The list reports the index of a table, or may do so after its changes.
+        watch.changed_at = max(watch.changed_at, source.table_index(store))
+    return named(DataVersion, (watch.changed_at, "", entry))
 
 
 def read_list(

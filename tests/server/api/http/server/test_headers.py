@@ -88,7 +88,7 @@ def test_absolute_target_has_the_path_that_a_proxy_sees(
 ) -> None:
     head = parse(b"Host: a\r\n", b"GET %b HTTP/1.1" % target)
     assert isinstance(head, RequestHead)
-    assert (head.path, head.query) == (path, query)
+    assert (head.line.path, head.line.query) == (path, query)
 
 
 def test_parser_recovers_from_an_invalid_line() -> None:
@@ -115,6 +115,22 @@ def test_no_header_block_affects_the_next_one() -> None:
         head = parser.parse(LINE, b"Host: %d\r\n\r\n" % number)
         assert isinstance(head, RequestHead), lines
         assert dict(head.headers.fields) == {"Host": str(number)}
+
+
+def test_requests_that_differ_in_their_trace_share_their_parsed_headers() -> None:
+    parser = HeadParser(Router(()))
+    block = b"Traceparent: %d\r\nHost: a\r\nX-B3-TraceId: %d\r\nx-b3-spanid: 1\r\nMy-B3: 2\r\n\r\n"
+    heads = [parser.parse(LINE, block % (number, number)) for number in range(3)]
+    assert heads[1].headers is heads[2].headers
+    assert dict(heads[2].headers.fields) == {"Host": "a", "My-B3": "2"}
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [b"b3: 1\nContent-Length: 5", b"b3: 1\r\n folded", b"b3: \0", b"b3 : 1", b"b3: 1\rX: 2"],
+)
+def test_malformed_trace_header_is_rejected_like_any_other(lines: bytes) -> None:
+    assert isinstance(parse(b"Host: a\r\n%b\r\n" % lines), Response)
 
 
 BODIES = {

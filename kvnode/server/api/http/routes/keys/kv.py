@@ -65,7 +65,12 @@ from kvnode.server.api.http.parameters import (
     conflicting_flags,
     reject_conflicts,
 )
-from kvnode.server.api.http.query_options import QueryOptions, parse_options, reject_namespace
+from kvnode.server.api.http.query_options import (
+    QueryOptions,
+    parse_options,
+    reject_namespace,
+    size_of,
+)
 from kvnode.server.api.http.route_permissions import data_permissions_only
 from kvnode.server.api.http.router import Group, Route, declare
 from kvnode.server.api.http.routes.keys import kv_parameters, preconditions
@@ -78,12 +83,14 @@ from kvnode.server.api.http.unimplemented_options import (
     reject,
 )
 from kvnode.server.core.acl.filtered_store import (
+    authorizer_of,
     require_permissions,
     unfiltered_store,
     unreadable_prefix,
 )
 from kvnode.server.core.acl.permissions import Permission
 from kvnode.server.core.acl.rules import Access
+from kvnode.server.core.store.cache.read_cache import EncodedKey
 from kvnode.server.core.store.commands.base import Command
 from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.server.core.store.commands.kv_copy import KvCopy
@@ -108,6 +115,9 @@ _WRITE_HEAD: Final = VARY + JSON_TYPE + b"X-Kvnode-Index: %d\r\n"
 _OWN_WRITE_HEAD: Final = TEXT_TYPE + b"X-Kvnode-Index: %d\r\n"
 _PLAIN: Final = {query: parse_options(query) for query in (b"", b"consistent", b"stale")}
 """The pre-parsed query strings that select at most a consistency mode."""
+_READ_BYTES: Final = 200
+_LIST_BYTES: Final = 800
+"""The memory of the operation that reads a key, and of one that lists keys."""
 _MISSING_KEY: Final = "Missing key name"
 _NOT_HELD: Final = "not released: this session does not hold the key"
 _NOT_LOCKED: Final = "not locked: another session holds the key, or its lock-delay has not passed"
@@ -198,7 +208,7 @@ def parse_decoded(
     plain = _PLAIN.get(raw_query)
     if plain is not None and 0 < len(key) <= settings.key_bytes_max:  # the common case
         if method == "GET":
-            return Read(plain, _reader(key, v1, not v1, None), None, v1)
+            return Read(plain, _reader(key, v1, not v1, None), None, v1, _READ_BYTES + len(key))
         if method == "PUT" and not raw_query:
             return _write(named(KvSet, (key, body, 0, None)), v1)
     options = parse_options(raw_query).validated()
@@ -252,6 +262,7 @@ def _parse_get(v1: bool, key: bytes, options: QueryOptions) -> Read:
         _reader(key, v1, raw, kv_parameters.parse_moment(AS_OF, options)),
         _watch(key, options, is_list=False) if v1 and options.index else None,
         v1,
+        0 if past else _READ_BYTES + len(key) + size_of(options),
     )
 
 
@@ -260,12 +271,13 @@ def _parse_list(v1: bool, key: bytes, options: QueryOptions) -> Read:
     separator = SEPARATOR if SEPARATOR.is_given(options) else SEPERATOR
     cut = (separator.raw(options) or b"") if NAMES.is_given(options) else None
     page = kv_parameters.parse_page(options)
-    return Read(
-        options,
-        partial(_list, key, v1, cut, page, kv_parameters.parse_moment(AS_OF, options)),
-        _watch(key, options, is_list=True) if v1 and options.index else None,
-        v1,
-    )
+    as_of = kv_parameters.parse_moment(AS_OF, options)
+    if as_of is not None:
+        return Read(options, partial(_list_past, key, v1, cut, page, as_of), v1=v1)
+    query = _list_query(key, cut, page, options)
+    listing = Listing(query, partial(_listed, v1, query))
+    watch = _watch(key, options, is_list=True) if v1 and options.index else None
+    return Read(options, _constant(listing), watch, v1, _LIST_BYTES + len(key) + size_of(options))
 
 
 def _parse_put(
@@ -354,13 +366,19 @@ def _read_key(
     """Read one key. With ``raw``, return only its value."""
     if as_of is not None:
         return _read_past_key(key, v1, raw, as_of, store, options)
+    with_ttl = bool(options.values) and WITH_TTL.is_given(options)
+    keys = None if raw or with_ttl else store.cache.keys
+    if keys is not None and (cached := keys.get(key)) is not None:
+        rules = authorizer_of(store)
+        if rules is None or rules.allows("key", Access.READ, key):
+            return ReadResult(cached.index, cached.body)
     pair = store.get(key)
     if pair is None:
         return ReadResult(store.kv_index(), b"", b"", 404)
-    index = store.key_index(pair)
-    if not (raw or options.values):
-        return ReadResult(index, b"[%b]" % entry_json(pair))
-    return _key_result(pair, index, store.ttl(key) if WITH_TTL.is_given(options) else None, v1, raw)
+    result = _key_result(pair, store.key_index(pair), store.ttl(key) if with_ttl else None, v1, raw)
+    if keys is not None:
+        keys.offer(key, EncodedKey(result.index, result.body))
+    return result
 
 
 def _read_past_key(
@@ -413,12 +431,15 @@ def _read_history(
     return ReadResult(store.kv_index(), body if v1 else body + b"\n", head + JSON_TYPE)
 
 
-def _list(
-    key: bytes, v1: bool, cut: bytes | None, page: PageRequest | None, as_of: Moment | None,
-    store: ReadableStore, _view: ReadView, options: QueryOptions,
-) -> Listing:  # fmt: skip
-    """List the entries under a prefix if ``cut`` is None, otherwise the names truncated after ``cut``."""
-    query = KeyListQuery(
+def _constant(listing: Listing) -> Callable[[ReadableStore, ReadView, QueryOptions], Listing]:
+    return lambda _store, _view, _options: listing
+
+
+def _list_query(
+    key: bytes, cut: bytes | None, page: PageRequest | None, options: QueryOptions
+) -> KeyListQuery:
+    """Select the entries under a prefix if ``cut`` is None, otherwise the names truncated after ``cut``."""
+    return KeyListQuery(
         key,
         cut is None,
         cut or b"",
@@ -428,8 +449,13 @@ def _list(
         page is not None and COUNT.is_given(options),
         0 if page is None else CHANGED_SINCE.parse(options) or 0,
     )
-    if as_of is None:
-        return Listing(query, partial(_listed, v1, query))
+
+
+def _list_past(
+    key: bytes, v1: bool, cut: bytes | None, page: PageRequest | None, as_of: Moment,
+    store: ReadableStore, _view: ReadView, options: QueryOptions,
+) -> Listing:  # fmt: skip
+    query = _list_query(key, cut, page, options)
     require_permissions(store, [Permission("key", Access.LIST, key)])
     is_partial = PARTIAL.is_on(options) and query.entries and not query.counted
     return Listing(PastListQuery(query, as_of, is_partial), partial(_listed, v1, query))

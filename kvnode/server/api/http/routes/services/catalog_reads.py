@@ -27,7 +27,7 @@ from kvnode.server.api.http.operations import (
     WatchCondition,
 )
 from kvnode.server.api.http.parameters import BLOCKING, BOOLEAN, FILTER, FLAG, PRETTY, Parameter
-from kvnode.server.api.http.query_options import QueryOptions
+from kvnode.server.api.http.query_options import QueryOptions, size_of
 from kvnode.server.api.http.route_permissions import no_permission
 from kvnode.server.api.http.router import Route, data_route
 from kvnode.server.core.acl.filtered_store import unaudited_authorizer
@@ -348,9 +348,8 @@ KINDS: Final = (
 # -- handlers -------------------------------------------------------------------------------------
 
 
-_PARSED_MAX: Final = 256
-_PARSED_BYTES_MAX: Final = 256
-"""The limits on the number of cached read operations, and on the name and query string of each."""
+_READ_BYTES: Final = 2000
+"""The memory of a read operation without a filter."""
 
 
 class CatalogRoutes:
@@ -359,8 +358,6 @@ class CatalogRoutes:
     def __init__(self, settings: HttpSettings) -> None:
         self._datacenter = settings.datacenter
         self._node_name = settings.node_name
-        self._parsed: dict[tuple[str, bytes, bytes], Read] = {}
-        """Recent reads by route, name and query string. They hold no data and do not depend on the token."""
 
     def routes(self) -> tuple[Route, ...]:
         """Return the catalog and health routes."""
@@ -377,19 +374,7 @@ class CatalogRoutes:
         return json_response([self._datacenter])
 
     def read(self, kind: CatalogRead, request: Request) -> Read:
-        """Return the read operation of a catalog request. Clients repeat a few of these constantly."""
-        key = (kind.path, request.rest, request.query)
-        read = self._parsed.get(key)
-        if read is None:
-            read = self._parse(kind, request)
-            is_small = len(request.rest) + len(request.query) <= _PARSED_BYTES_MAX
-            if is_small and read.watch is None and not FILTER.is_given(read.options):
-                if len(self._parsed) >= _PARSED_MAX:
-                    self._parsed.clear()
-                self._parsed[key] = read
-        return read
-
-    def _parse(self, kind: CatalogRead, request: Request) -> Read:
+        """Return the read operation of a catalog request."""
         options, name = request.options.validated(), request.rest
         if kind.missing and not name:
             raise ApiError(400, f"Missing {kind.missing}")
@@ -419,9 +404,10 @@ class CatalogRoutes:
             has_changed = partial(_has_changed, kind, query, options.index)
             watch = WatchCondition(CATALOG_WATCHES, key, not key, has_changed, recheck=True)
         listing = Listing(_list_query(kind, query, options), _respond)
-        if _is_cached(kind, options):
-            return Read(options, partial(_with_age, listing), watch)
-        return Read(options, lambda *_: listing, watch)
+        # The memory of a compiled filter is unknown.
+        size = 0 if expression else _READ_BYTES + 8 * len(name) + size_of(options)
+        build = partial(_with_age, listing) if _is_cached(kind, options) else lambda *_: listing
+        return Read(options, build, watch, reusable_bytes=size)
 
 
 def _list_query(kind: CatalogRead, wanted: CatalogQuery, options: QueryOptions) -> ListQuery:

@@ -31,7 +31,6 @@ from kvnode.server.api.http.server.pipeline import (
     error_response,
     is_never_rejected,
     is_urgent,
-    secret_in,
 )
 from kvnode.server.api.http.server.rate_limit import address_of
 from kvnode.server.api.http.usage import REJECTED
@@ -123,7 +122,7 @@ class FastPathConnection(ExchangeOwner):
         self._transport = self._responses.transport = cast("asyncio.Transport", transport)
         self.client.connect(address_of(transport))
         self._connections.add(self)
-        self.deadline = context.time() + context.settings.idle_timeout_s
+        self.deadline = context.time() + context.idle_timeout_s
         admission = context.admission_control
         self._transport.set_write_buffer_limits(high=_WRITE_HIGH_BYTES)
         if transport.get_extra_info("ssl_object") is None:
@@ -373,7 +372,6 @@ class FastPathConnection(ExchangeOwner):
     def _start_request(self, data: bytes | bytearray, at: int, size: int) -> int:
         """Start the request at offset ``at``. Return the number of bytes consumed, or 0 to wait."""
         pending, context = self._responses.pending, self.context
-        settings = context.settings
         if self._delegated is not None:
             return self._feed(self._delegated, data, at, size)
         if self.state is not ConnectionState.OPEN:
@@ -381,21 +379,20 @@ class FastPathConnection(ExchangeOwner):
         if (
             self._responses.is_paused
             or self._next is _Next.QUEUED
-            or len(pending) >= settings.pipeline_max
+            or len(pending) >= context.pipeline_max
         ):
             return self._wait()
         if data[at] == 13 or data[at] == 10:  # empty lines may precede a request (RFC 9112 §2.2)
             return count_line_ends(data, at)
         end = data.find(b"\r\n\r\n", at)
         if end < 0:
-            error = check_partial_head(settings, data, at)
+            error = check_partial_head(context.settings, data, at)
             return self._admit_part(data, at, 0) if error is None else self._reject_malformed(error)
         head, body_at = parse_head(context, data, at, end), end + 4
         if isinstance(head, Response):
             return self._reject_malformed(head)
-        secret = secret_in(head)
-        if not self.client.is_identified_by(secret):
-            self._identify(secret)
+        if not self.client.is_identified_by(head.secret):
+            self._identify(head.secret)
         if self._refusal is not None and not self._may_exceed(head):
             self.client.count(REJECTED)
             return self._reject(error_response(self._refusal, head))
@@ -423,7 +420,7 @@ class FastPathConnection(ExchangeOwner):
     def _is_plain(self, head: RequestHead) -> bool:
         """Return whether the fast path can serve a request."""
         context, headers, found = self.context, head.headers, head.found
-        if not (context.settings.fast_path and headers.is_plain and head.method in _METHODS):
+        if not (context.is_enabled and headers.is_plain and head.method in _METHODS):
             return False
         if found.response is not None:
             return not headers.length
@@ -574,7 +571,7 @@ class FastPathConnection(ExchangeOwner):
         if not self._buffer:
             self._next = _Next.NONE
             if self._refusal is None:
-                self.deadline = now + self.context.settings.idle_timeout_s
+                self.deadline = now + self.context.idle_timeout_s
         elif self._next is _Next.NONE:
             self._next = _Next.RECEIVING
             self.deadline = now + self.context.settings.receive_timeout_s

@@ -24,6 +24,12 @@ class FastPathContext:
         """``make_delegate`` creates the aiohttp server's protocol for one request."""
         self.pipeline = pipeline
         self.settings = settings = pipeline.settings
+        # Compiled code reads these several times faster here than in the settings.
+        self.is_enabled = settings.fast_path
+        self.pipeline_max = settings.pipeline_max
+        self.url_bytes_max = settings.url_bytes_max
+        self.header_bytes_max = settings.header_bytes_max
+        self.idle_timeout_s = settings.idle_timeout_s
         self.admission_control = pipeline.admission_control
         self.make_delegate = make_delegate
         self.parser = HeadParser(router)
@@ -52,8 +58,7 @@ class FastPathContext:
         common = self._common
         if self._access is not None and self._access.denies:
             response = Response(response.status, with_deny_policy(response.head), response.body)
-        serialize = encode if with_body else encode_head
-        if is_http10:  # its connections close by default
-            data = serialize(response, common if last else common + b"Connection: keep-alive\r\n")
-            return b"HTTP/1.0" + data[8:]
-        return serialize(response, common + b"Connection: close\r\n" if last else common)
+        if last != is_http10:  # only the connections of HTTP/1.0 close by default
+            common += b"Connection: close\r\n" if last else b"Connection: keep-alive\r\n"
+        data = encode(response, common) if with_body else encode_head(response, common)
+        return b"HTTP/1.0" + data[8:] if is_http10 else data

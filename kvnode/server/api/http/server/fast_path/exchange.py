@@ -8,7 +8,6 @@ from kvnode.server.api.http.blocking import BlockingQuery
 from kvnode.server.api.http.bodies import Stream
 from kvnode.server.api.http.messages import Response
 from kvnode.server.api.http.server.fast_path.context import FastPathContext
-from kvnode.server.api.http.server.headers import is_blocking
 from kvnode.server.api.http.server.pipeline import Client, Exchange, error_response
 
 
@@ -85,22 +84,24 @@ class FastPathExchange:
         self._dispatch(body)
 
     def _dispatch(self, body: bytes) -> None:
-        """Call the route's handler and start its operation."""
+        """Start the request's operation: the one that its line has retained, or else the handler's."""
         context, exchange = self.connection.context, self.exchange
+        runner, head = context.pipeline.runner, exchange.head
+        read = None if head.headers.names_namespace else head.found.read
         try:
-            handle = context.pipeline.runner.dispatch(
-                exchange.head.found.route, exchange.request(body), self.respond
-            )
+            if read is None or not runner.repeat(read, self.respond, exchange.caller()):
+                handle = runner.dispatch(head.found, exchange.request(body), self.respond)
+                if handle is not None and not isinstance(handle, BlockingQuery):
+                    self.task = handle
+                    handle.add_done_callback(self.finish_task)
+                else:
+                    self.parked = handle
+                    context.parser.offer(head.line)
         except Exception as error:  # a bug must fail one request, not the whole connection
             if self.response is not None:
                 raise  # sending the response failed
             self.fail(error)
             return
-        if isinstance(handle, asyncio.Task):
-            self.task = handle
-            handle.add_done_callback(self.finish_task)
-        else:
-            self.parked = handle
         if self.response is not None:
             context.batches.begin()  # further responses in this iteration are batched
 
@@ -110,7 +111,7 @@ class FastPathExchange:
         return (
             self.parked is not None
             or self.exchange.is_delayed
-            or (self.task is not None and is_blocking(self.exchange.head))
+            or (self.task is not None and self.exchange.head.line.is_blocking)
         )
 
     def give_up(self) -> None:

@@ -33,11 +33,10 @@ def parse_head(
     context: FastPathContext, data: bytes | bytearray, at: int, end: int
 ) -> RequestHead | Response:
     """Parse the head from offset ``at`` to the CRLF CRLF at ``end``, or return an error response."""
-    settings = context.settings
     line_end = data.find(b"\r\n", at)
-    if line_end - at > settings.url_bytes_max:
+    if line_end - at > context.url_bytes_max:
         return URL_TOO_LONG
-    if end - line_end > settings.header_bytes_max:
+    if end - line_end > context.header_bytes_max:
         return HEADERS_TOO_LARGE
     return context.parser.parse(piece(data, at, line_end), piece(data, line_end + 2, end + 4))
 

@@ -1,7 +1,6 @@
 """Writes the responses of one connection in request order, and accounts for their unsent bytes."""
 
 import asyncio
-from collections import deque
 from typing import Final, cast
 
 from kvnode.server.api.http.admission import LARGE_RESPONSE_BYTES
@@ -26,8 +25,8 @@ class ResponseQueue:
         self._context = context
         self.transport: asyncio.Transport = cast("asyncio.Transport", None)
         """Set when the connection is made."""
-        self.pending: deque[FastPathExchange] = deque()
-        """The requests in progress, in the order of arrival."""
+        self.pending: list[FastPathExchange] = []
+        """The requests in progress, in the order of arrival. There are at most ``pipeline_max``."""
         self.is_paused = False
         """True while the transport's buffer is full, because the client does not read."""
         self._outgoing = b""
@@ -54,11 +53,11 @@ class ResponseQueue:
             response = exchange.response
             if response is None:
                 break
-            pending.popleft()
+            pending.pop(0)
             if len(response.body) > LARGE_RESPONSE_BYTES:
                 context.admission_control.response_bytes -= len(response.body)
             last = owner.state is not ConnectionState.OPEN and not pending
-            is_http10 = exchange.exchange.head.is_http10
+            is_http10 = exchange.exchange.head.line.is_http10
             if len(response.body) > _COPIED_BYTES_MAX:
                 chunks.append(
                     context.encode(response, last=last, is_http10=is_http10, with_body=False)
