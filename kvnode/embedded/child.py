@@ -18,7 +18,7 @@ import structlog
 from kvnode.common.process.launcher import die_with_parent
 from kvnode.embedded.protocol import FLAGS_VARIABLE, STOP, STOP_AFTER_QUORUM, StatusReport
 from kvnode.errors import KvnodeError
-from kvnode.server.agent import run_agent
+from kvnode.server.agent.main import run_agent
 from kvnode.server.agent.process import Process
 from kvnode.server.config import load
 from kvnode.server.replication.replica.futures import catch_up

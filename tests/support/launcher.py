@@ -41,7 +41,7 @@ _READ: Final = (
     "uvloop",
     "kvnode.cli.main",
     "kvnode.cli.commands.agent",
-    "kvnode.server.agent",
+    "kvnode.server.agent.main",
 )
 """The modules that the launcher imports in advance."""
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)

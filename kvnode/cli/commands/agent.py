@@ -47,7 +47,7 @@ def run(argv: Sequence[str], program: str = "kvnode") -> int:
         return 2
     # This import is slow, and not needed for --help. structlog would use rich only for tracebacks.
     with quick_imports("rich"):
-        from kvnode.server.agent import run_agent
+        from kvnode.server.agent.main import run_agent
 
     async def announce(*_: object) -> None:
         """Print the line for which Testcontainers and other test suites wait when they start Consul."""

@@ -27,6 +27,7 @@ from kvnode.cli.upgrade.remarks import Kind, Remark
 from kvnode.cli.upgrade.steps import steps_between
 from kvnode.client import KvnodeClient
 from kvnode.common.net.documents.operator import UpgradeJson
+from kvnode.common.process.imports import quick_imports
 from kvnode.errors import BadRequest, Reason
 from kvnode.server.core.features import RELEASES
 
@@ -67,7 +68,8 @@ def check(
     Examples: kvnode operator upgrade check /etc/kvnode/kvnode.toml ·
     kvnode operator upgrade check -- consul agent -config-dir=/etc/consul.d
     """
-    from kvnode.cli.upgrade import checks, facts
+    with quick_imports("rich"):
+        from kvnode.cli.upgrade import checks, facts
 
     del timeout  # ``cluster`` has it
     if helm_release is None:

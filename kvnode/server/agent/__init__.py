@@ -8,7 +8,3 @@ take no part in consensus:
 
 Each component receives its dependencies through its constructor, and none of them imports ``agent``.
 """
-
-from kvnode.server.agent.main import run_agent
-
-__all__ = ["run_agent"]
