@@ -98,7 +98,7 @@ from kvnode.server.replication.disk.rocks.reclaim import (
     rewrite,
     run_step,
 )
-from kvnode.server.replication.disk.rocks.row_cache import RowCache
+from kvnode.server.replication.disk.rocks.row_cache import ABSENT, RowCache
 from kvnode.server.replication.disk.rocks.scratch import ScratchFile
 from kvnode.server.replication.disk.rocks.small_files import range_to_merge
 from kvnode.server.replication.disk.rocks.table import SstFile
@@ -298,7 +298,7 @@ class RocksEngine:
         """Return the value of a key, or None if it does not exist."""
         cached = self.row_cache.get(key)
         if cached is not None:
-            return cached
+            return None if cached is ABSENT else cached
         try:
             if self.has_patches:
                 # Read the patch first. If another thread removes it before that, the row is rewritten.

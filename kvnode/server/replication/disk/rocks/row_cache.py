@@ -11,7 +11,16 @@ from itertools import islice
 from typing import Final
 
 from kvnode.common.scheduling.steps import Steps
-from kvnode.server.core.store.encoding.records import INDEXES, KV, NODES, SERVICES, SESSIONS
+from kvnode.server.core.store.encoding.records import (
+    CHECKS,
+    DELAYS,
+    INDEXES,
+    KV,
+    NODES,
+    PARAMETERS,
+    SERVICES,
+    SESSIONS,
+)
 from kvnode.server.core.store.engine import Write
 from kvnode.server.replication.disk.rocks.priority import yield_gil
 
@@ -27,9 +36,14 @@ shard.
 """
 _PARTS_PER_STEP: Final = 8
 _MASK: Final = PARTS - 1
-_TABLES: Final = KV + SESSIONS + INDEXES + NODES + SERVICES
+_TABLES: Final = KV + SESSIONS + DELAYS + PARAMETERS + INDEXES + NODES + SERVICES + CHECKS
 _IS_CACHED: Final = bytes([table in _TABLES for table in range(256)])
 """Whether a table is cached, by its byte. Writes read single rows of these tables."""
+_KV: Final[int] = KV[0]
+ABSENT: Final = b"absent"
+"""Stands for a row that does not exist, and is compared by identity. Most writes look for such a row, such as
+a lock-delay. Missing rows of ``KV`` are not cached, because writes do not look for them repeatedly.
+"""
 
 
 class RowCache:
@@ -58,14 +72,18 @@ class RowCache:
         return self._shard_bytes * PARTS - sum(self._free_bytes)
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the cached value of a key, or None on a cache miss."""
+        """Return the cached value of a key or ``ABSENT``, or None on a cache miss."""
         return self._parts[hash(key) & _MASK].get(key)
 
     def add(self, key: bytes, value: bytes | None) -> None:
-        """Cache a value that was read from the engine."""
+        """Cache the outcome of a read from the engine."""
         self._is_read = True
-        if value is not None and self._shard_bytes and _IS_CACHED[key[0]]:
+        if not self._shard_bytes or not _IS_CACHED[key[0]]:
+            return
+        if value is not None:
             self._put(key, value)
+        elif key[0] != _KV and len(key) <= VALUE_BYTES_MAX:
+            self._put(key, ABSENT)
 
     def update(self, batch: Collection[Write]) -> None:
         """Update the cache after the engine has applied a batch. A very large batch clears it."""
