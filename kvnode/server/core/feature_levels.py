@@ -125,18 +125,21 @@ def as_written(value: Any) -> Any:
 
     Older nodes can decode the result, and its checksum is the same as before the fields were added.
     """
-    if not isinstance(value, tuple):
-        return value
+    return _written_fields(value) if isinstance(value, tuple) else value
+
+
+def _written_fields(value: tuple[object, ...]) -> tuple[object, ...]:
+    size = len(value)
     shape = _SHAPES.get(type(value))
     if shape is not None:
-        size, written, defaults = len(value), shape.written, shape.defaults
+        written, defaults = shape.written, shape.defaults
         while size > written and value[size - 1] == defaults[size - 1]:
             size -= 1
-        value = value[:size]
-    for inner in value:
-        if inner and isinstance(inner, tuple):
-            return tuple([as_written(each) if isinstance(each, tuple) else each for each in value])
-    return tuple(value)
+    fields = value[:size]
+    for inner in fields:
+        if isinstance(inner, tuple) and inner:
+            return tuple([as_written(each) for each in fields])
+    return fields
 
 
 def release_of(level: int) -> str:

@@ -42,6 +42,7 @@ FORMER_NAMES = {
     "RefusalReason": "Why",
     "PutMode": "Mode",
     "store.commands.acl": "store.acl",
+    "store.commands.catalog_rows._ACL_INDEX_KEY": "store.acl._INDEX_KEY",
     "store.commands.cluster": "store.control",
     "store.commands.restore": "store.restore",
     "store.encoding.records": "store.records",

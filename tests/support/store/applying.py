@@ -13,12 +13,11 @@ from kvnode.server.core.store.changes import (
     SessionChange,
     TtlChange,
 )
-from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.base import Command, extents_of
 from kvnode.server.core.store.commands.history import HistoryChange, Position
 from kvnode.server.core.store.engine import Engine
 from kvnode.server.core.store.precompute import (
     PrecomputedEntry,
-    extents_of,
 )
 from kvnode.server.core.store.results import Result
 from kvnode.server.core.store.store import Store

@@ -221,7 +221,7 @@ def _visible(
         if first < last:
             with closing(scan(first, last, reverse=reverse)) as rows:
                 if authorizer.audits_defaults:
-                    yield from (row for row in rows if _key(authorizer, *row))
+                    yield from filter(lambda row: _key(authorizer, *row), rows)
                 else:
                     yield from rows
 
@@ -295,8 +295,12 @@ class _FilteredView(View):
         """Yield the rows of a range, or None for each hidden row, so that the caller can still pause."""
         rows = self._hiding(self.unfiltered().each_row(start, stop))
         if start.startswith(records.SENSITIVE):
-            return (None if row and self._is_denied_name(row[0][1:]) else row for row in rows)
+            return self._hiding_denied_names(rows)
         return rows
+
+    def _hiding_denied_names(self, marks: Iterator[Row | None]) -> Iterator[Row | None]:
+        for row in marks:
+            yield None if row is None or self._is_denied_name(row[0][1:]) else row
 
     def _is_denied_name(self, mark: bytes) -> bool:
         """Whether a rule denies exactly a marked key, and the mark covers no other current or past key."""

@@ -6,8 +6,6 @@ it, never silently ignored. The public functions raise ``InvalidDefinition`` for
 
 import ipaddress
 import re
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any, Final
 
 from kvnode.common import limits
@@ -31,6 +29,7 @@ from kvnode.server.core.store.encoding.catalog import (
     CLUSTER_NODE,
     CRITICAL,
     MEMBER_SERVICE,
+    NO_DEFINITION,
     PASSING,
     WARNING,
     Check,
@@ -66,13 +65,15 @@ def _object_fields(
     return JsonFields(value, where, "struct")
 
 
-@contextmanager
-def _decoding() -> Iterator[None]:
-    """Translate a ``ValueError`` into Consul's error for a malformed body."""
-    try:
-        yield
-    except ValueError as error:
-        raise InvalidDefinition(f"Request decode failed: {error}") from error
+class _Decoding:
+    """Context manager that translates a ``ValueError`` into Consul's error for a malformed body."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if isinstance(error, ValueError):
+            raise InvalidDefinition(f"Request decode failed: {error}") from error
 
 
 # -- agent API ------------------------------------------------------------------------------------
@@ -80,7 +81,7 @@ def _decoding() -> Iterator[None]:
 
 def agent_service(body: bytes, node: str, *, replace_checks: bool) -> Register:
     """Parse the body of ``PUT /v1/agent/service/register``; see ``service_registration``."""
-    with _decoding():
+    with _Decoding():
         document = load(body)
     return service_registration(document, node, replace_checks=replace_checks)
 
@@ -92,7 +93,7 @@ def service_registration(document: Any, node: str, *, replace_checks: bool) -> R
         InvalidDefinition: The definition is invalid.
     """
     fields = FieldChecker()
-    with _decoding():
+    with _Decoding():
         parsed = _object_fields(fields, with_single_port(document), known.SERVICE)
         name = parsed.text("Name")
         service = _service(fields, parsed, node, parsed.text("ID") or name, name)
@@ -129,7 +130,7 @@ def service_registration(document: Any, node: str, *, replace_checks: bool) -> R
 
 def agent_check(body: bytes, node: str) -> Register:
     """Parse the body of ``PUT /v1/agent/check/register``; see ``check_registration``."""
-    with _decoding():
+    with _Decoding():
         document = load(body)
     return check_registration(document, node)
 
@@ -141,7 +142,7 @@ def check_registration(document: Any, node: str) -> Register:
         InvalidDefinition: The definition is invalid.
     """
     fields = FieldChecker()
-    with _decoding():
+    with _Decoding():
         parsed = _object_fields(fields, document, known.CHECK)
         definition = _definition(parsed)
         name, status = parsed.text("Name"), parsed.text("Status")
@@ -168,7 +169,7 @@ def _agent_check(check: Check, service_id: str) -> Check:
 def status_update(body: bytes) -> tuple[str, str]:
     """Parse the body of ``PUT /v1/agent/check/update/<id>``, and return the status and output."""
     fields = FieldChecker()
-    with _decoding():
+    with _Decoding():
         parsed = _object_fields(fields, load(body), known.STATUS)
         status, output = parsed.text("Status"), parsed.text("Output")
     if status not in STATUSES:
@@ -186,7 +187,7 @@ def truncate_output(output: str) -> str:
 
 
 def _check(members: JsonFields, definition: CheckDefinition, node: str, default_id: str) -> Check:
-    with _decoding():
+    with _Decoding():
         check_id = members.text("CheckID") or members.text("ID") or default_id
         name, notes = members.text("Name"), members.text("Notes")
         status = members.text("Status") or CRITICAL
@@ -289,7 +290,7 @@ def _check_weights(service: Service) -> None:
 def catalog_registration(body: bytes, datacenter: str) -> Register:
     """Parse the body of ``PUT /v1/catalog/register``."""
     fields = FieldChecker()
-    with _decoding():
+    with _Decoding():
         parsed = _object_fields(fields, load(body), known.CATALOG)
         node = _node(parsed)
         is_other_datacenter = parsed.text("Datacenter").lower() not in ("", datacenter.lower())
@@ -365,11 +366,11 @@ def _check_catalog_service(service: Service) -> None:
 
 def _catalog_check(fields: FieldChecker, members: JsonFields, node: Node) -> Check:
     name = members.text("Name")
-    definition = _definition(
-        _object_fields(fields, members.get("Definition"), known.CATALOG_DEFINITION, ".Definition"),
-        is_local=False,
-    )
-    kind = next(iter(target_types(definition)), "")
+    definition, kind = NO_DEFINITION, ""
+    if (given := members.get("Definition")) is not None:
+        parsed = _object_fields(fields, given, known.CATALOG_DEFINITION, ".Definition")
+        definition = _definition(parsed, is_local=False)
+        kind = next(iter(target_types(definition)), "")
     check = Check(
         members.text("Node") or node.name,
         members.text("CheckID") or name,
@@ -382,15 +383,16 @@ def _catalog_check(fields: FieldChecker, members: JsonFields, node: Node) -> Che
         definition=definition,
     )
     # Consul's catalog stores the whole output, so it is truncated only if the check would be rejected.
-    if check.output and encoded_size(check) > limits.CATALOG_RECORD.maximum:
-        return check._replace(output=truncate_output(check.output))
+    truncated = truncate_output(check.output)
+    if truncated != check.output and encoded_size(check) > limits.CATALOG_RECORD.maximum:
+        return check._replace(output=truncated)
     return check
 
 
 def catalog_deregistration(body: bytes, datacenter: str) -> Deregister:
     """Parse the body of ``PUT /v1/catalog/deregister``."""
     fields = FieldChecker()
-    with _decoding():
+    with _Decoding():
         document = load(body)
         parsed = _object_fields(fields, document, known.DEREGISTRATION)
         command = Deregister(parsed.text("Node"), parsed.text("ServiceID"), parsed.text("CheckID"))
@@ -516,7 +518,9 @@ def _service(
 
 
 def _map(members: JsonFields, name: str, go_type: str) -> dict[str, Any]:
-    entries: dict[str, Any] = members.typed(name, dict, go_type) or {}
+    entries: dict[str, Any] | None = members.typed(name, dict, go_type)
+    if entries is None:
+        return {}
     limits.MAP_ENTRIES.check(len(entries))
     return entries
 

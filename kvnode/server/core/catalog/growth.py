@@ -10,8 +10,6 @@ that is above its limit afterwards, so such data can still be updated, reduced a
 """
 
 from collections import deque
-from collections.abc import Iterator
-from typing import NamedTuple
 
 from kvnode.common import limits
 from kvnode.common.gocompat.go_text import quote
@@ -20,34 +18,43 @@ from kvnode.server.core.catalog.validation import encoded_size
 from kvnode.server.core.store.catalog_reads import CatalogReader
 from kvnode.server.core.store.commands.base import DECLARATIONS, Command, unwrap
 from kvnode.server.core.store.commands.catalog import Register
-from kvnode.server.core.store.encoding.catalog import MAINTENANCE, Service, fold
+from kvnode.server.core.store.encoding.catalog import (
+    MAINTENANCE,
+    Check,
+    Service,
+    check_key,
+    decode_check,
+    fold,
+)
 from kvnode.server.core.store.encoding.records import BY_SERVICE, CHECKS
-from kvnode.server.core.store.encoding.results import pack
+from kvnode.server.core.store.encoding.results import packed_size
 from kvnode.server.core.store.store import Store
 
 
-class _Owner(NamedTuple):
+class _Owner:
     """A service, or a node if the service ID is empty."""
 
-    node: str
-    service_id: str
-
-    @property
-    def key(self) -> bytes:
-        return fold(self.node, self.service_id)
+    def __init__(self, node: str, service_id: str) -> None:
+        self.node = node
+        self.service_id = service_id
+        self.key = fold(node, service_id)
 
     def __str__(self) -> str:
         node = f"node {quote(self.node[:100])}"
         return f"service {quote(self.service_id[:100])} on {node}" if self.service_id else node
 
 
-class _Usage(NamedTuple):
+class _Usage:
     """The checks of one owner, and the fields of the service that each of them copies."""
 
-    checks: dict[bytes, int]
-    """The stored size in bytes, by folded check ID."""
-    tags: int = 0
-    copied_bytes: int = 0
+    def __init__(self, checks: dict[bytes, int], tags: int = 0, copied_bytes: int = 0) -> None:
+        self.checks = checks
+        """The stored size in bytes, by folded check ID."""
+        self.tags = tags
+        self.copied_bytes = copied_bytes
+
+    def with_checks(self, checks: dict[bytes, int]) -> _Usage:
+        return _Usage(checks, self.tags, self.copied_bytes)
 
     def merged(self, other: _Usage) -> _Usage:
         """Add a write that may still fail, so the service counts with the larger of its two sizes."""
@@ -86,7 +93,7 @@ class GrowthGuard:
 
         An admitted command counts as in flight until the store has applied ``index``.
         """
-        registrations = list(_registrations(command))
+        registrations = _registrations(command)
         if not registrations:
             return None
         self._drop_applied()
@@ -114,13 +121,15 @@ class GrowthGuard:
                 del self._changes[key]
 
 
-def _registrations(command: Command) -> Iterator[Register]:
-    """Yield the registrations in a command. Deletions earn no credit, because they may fail."""
+def _registrations(command: Command) -> list[Register]:
+    """Return the registrations in a command. Deletions earn no credit, because they may fail."""
     registrations = DECLARATIONS[type(inner := unwrap(command))].registrations
-    for each in registrations(inner) if registrations else ():
-        # An operator must be able to enable maintenance mode however many checks there are.
-        if not any(check.is_local and check.type == MAINTENANCE for check in each.checks):
-            yield each
+    # An operator must be able to enable maintenance mode however many checks there are.
+    return [
+        each
+        for each in (registrations(inner) if registrations else [])
+        if not any(check.is_local and check.type == MAINTENANCE for check in each.checks)
+    ]
 
 
 class _Write:
@@ -140,15 +149,40 @@ class _Write:
         self.changes: list[tuple[bytes, _Usage]] = []
 
     def add_if_neutral(self, registration: Register) -> bool:
-        """Add a registration without reading the stored checks, if it changes nothing that they copy."""
-        service = registration.service
-        if service is None or registration.checks:
+        """Add a registration without scanning its owner's checks, if it can increase no quantity.
+
+        That is the case if it changes nothing that the checks copy, and enlarges none of them.
+        """
+        service, checks = registration.service, registration.checks
+        if service is None and not checks:
             return False
-        stored = self._catalog.service(registration.node, service.service_id)
-        if stored is None or stored.name != service.name or stored.tags != service.tags:
+        service_id = checks[0].service_id if service is None else service.service_id
+        key = fold(registration.node, service_id)
+        if checks and (key in self._cache or key in self._in_flight):
+            return False  # the stored sizes may be outdated
+        stored = self._catalog.service(registration.node, service_id) if service_id else None
+        if service is not None and (
+            stored is None or stored.name != service.name or stored.tags != service.tags
+        ):
             return False
-        self.changes.append((fold(registration.node, service.service_id), _of_service(service)))
+        change = _Usage({}) if stored is None else _of_service(stored)
+        for check in checks:
+            size = encoded_size(check) + change.copied_bytes
+            if fold(check.node, check.service_id) != key or size > self._stored_size(check):
+                return False
+            change.checks[fold(check.check_id)] = size
+        if checks:
+            limits.WRITTEN_CHECKS_SIZE.check(sum(change.checks.values()))
+        self.changes.append((key, change))
         return True
+
+    def _stored_size(self, check: Check) -> int:
+        """Return the size of the check that a new one replaces under the same owner, or 0."""
+        raw = check_key(check.node, check.check_id)
+        record = self._engine.get(raw)
+        if record is None or fold(decode_check(raw, record).service_id) != fold(check.service_id):
+            return 0
+        return len(record)
 
     def add(self, registration: Register) -> None:
         """Add one registration, or raise ``LimitError``."""
@@ -181,10 +215,10 @@ class _Write:
             return
         # A registration writes its service before its checks, so they copy the new tags.
         copied = before if service is None else _of_service(service)
-        change = copied._replace(
-            checks={check_id: size + copied.copied_bytes for check_id, size in sizes.items()}
+        change = copied.with_checks(
+            {check_id: size + copied.copied_bytes for check_id, size in sizes.items()}
         )
-        after = change if replace else change._replace(checks=before.checks | change.checks)
+        after = change if replace else change.with_checks(before.checks | change.checks)
         for (limit, new), (_, old) in zip(
             after.quantities(owner), before.quantities(owner), strict=True
         ):
@@ -220,9 +254,9 @@ class _Write:
         self._stored_checks += len(ids)
         prefix = CHECKS + fold(owner.node) + b"\0"
         checks = {check_id: len(self._engine.get(prefix + check_id) or b"") for check_id in ids}
-        service = self._catalog.service(*owner) if owner.service_id else None
-        return _Usage(checks) if service is None else _of_service(service)._replace(checks=checks)
+        service = self._catalog.service(owner.node, owner.service_id) if owner.service_id else None
+        return _Usage(checks) if service is None else _of_service(service).with_checks(checks)
 
 
 def _of_service(service: Service) -> _Usage:
-    return _Usage({}, len(service.tags), len(pack((service.name, service.tags))))
+    return _Usage({}, len(service.tags), packed_size((service.name, service.tags)))

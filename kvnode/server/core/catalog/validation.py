@@ -15,7 +15,7 @@ from kvnode.server.core.store.encoding.catalog import (
     fold,
     is_membership_check,
 )
-from kvnode.server.core.store.encoding.results import pack
+from kvnode.server.core.store.encoding.results import packed_size
 
 WEIGHT_MAX: Final = 65535
 """The largest weight that fits into an SRV record."""
@@ -36,6 +36,20 @@ def validate(record: Record) -> None:
     Raises:
         ValueError: The record or a name exceeds its limit, or a check has a reserved ID.
     """
+    size = encoded_size(record)
+    if size > limits.NAME.maximum:  # otherwise no name can be too long
+        _validate_names(record)
+    if isinstance(record, Check):
+        _validate_owner(record)
+    limits.CATALOG_RECORD.check(size)
+
+
+def encoded_size(record: Record) -> int:
+    """Return the number of bytes that the fields of a record take in the store."""
+    return packed_size(as_written(record))
+
+
+def _validate_names(record: Record) -> None:
     match record:
         case Node():
             limits.NAME.check_text(record.name)
@@ -43,23 +57,12 @@ def validate(record: Record) -> None:
             for name in (record.node, record.service_id, record.name):
                 limits.NAME.check_text(name)
         case Check():
-            _validate_check(record)
-    limits.CATALOG_RECORD.check(encoded_size(record))
-
-
-def encoded_size(record: Record) -> int:
-    """Return the number of bytes that the fields of a record take in the store."""
-    return len(pack(as_written(record)))
-
-
-def _validate_check(check: Check) -> None:
-    limits.NAME.check_text(check.node)
-    limits.NAME.check_text(check.service_id)
-    limits.NAME.check_text(check.definition.alias_node)
-    limits.NAME.check_text(check.definition.alias_service)
-    limits.CHECK_NAME.check_text(check.check_id)
-    limits.CHECK_NAME.check_text(check.name)
-    _validate_owner(check)
+            limits.NAME.check_text(record.node)
+            limits.NAME.check_text(record.service_id)
+            limits.NAME.check_text(record.definition.alias_node)
+            limits.NAME.check_text(record.definition.alias_service)
+            limits.CHECK_NAME.check_text(record.check_id)
+            limits.CHECK_NAME.check_text(record.name)
 
 
 def _validate_owner(check: Check) -> None:

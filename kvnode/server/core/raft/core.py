@@ -29,7 +29,7 @@ from kvnode.server.core.wire_limits import APPEND_BYTES_MAX, APPEND_ENTRIES_MAX
 Tracer = Callable[[str, dict[str, Any]], None]
 """Receives an event name and plain values for each state change. Must not call back into the core."""
 
-_new: Final = tuple.__new__
+new_tuple: Final = tuple.__new__
 """Creates a named tuple in half the time of its constructor."""
 
 
@@ -336,7 +336,7 @@ class Core:
         """Leader: append entries in the current term and return the position of the last one."""
         assert self.role is Role.LEADER
         for kind, data in items:
-            entry = _new(Entry, (self.log.last_index + 1, self.term, kind, data))
+            entry = new_tuple(Entry, (self.log.last_index + 1, self.term, kind, data))
             self.log.append(entry)
             self.uncommitted_bytes += entry_bytes(entry)
         return self.log.last

@@ -453,7 +453,19 @@ class RawNode:
 
     def _handle(self, message: Message) -> None:
         core = self._core
-        match message:
+        match message:  # the frequent messages come first
+            case AppendEntries():
+                self._hear_leader(message.sender)
+                replication.handle_append(core, message)
+            case Heartbeat():
+                self._hear_leader(message.sender)
+                replication.handle_heartbeat(core, message)
+            case AppendEntriesReply():
+                replication.handle_append_reply(core, message)
+                self._after_progress()
+            case HeartbeatReply():
+                replication.handle_heartbeat_reply(core, message)
+                read_index.confirm_rounds(core)
             case PreVote():
                 election.handle_pre_vote(core, message)
             case PreVoteReply():
@@ -462,21 +474,9 @@ class RawNode:
                 election.handle_vote(core, message)
             case VoteReply():
                 election.handle_vote_reply(core, message)
-            case AppendEntries():
-                self._hear_leader(message.sender)
-                replication.handle_append(core, message)
-            case Heartbeat():
-                self._hear_leader(message.sender)
-                replication.handle_heartbeat(core, message)
             case InstallSnapshot():
                 self._hear_leader(message.sender)
                 replication.handle_install_snapshot(core, message)
-            case AppendEntriesReply():
-                replication.handle_append_reply(core, message)
-                self._after_progress()
-            case HeartbeatReply():
-                replication.handle_heartbeat_reply(core, message)
-                read_index.confirm_rounds(core)
             case Lease():
                 self._hear_leader(message.sender)
                 lease.handle_lease(core, message)

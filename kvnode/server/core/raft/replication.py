@@ -1,6 +1,6 @@
 """Log replication: sending entries, the commit rule, heartbeats and snapshots (Raft §5.3, §5.4, §7)."""
 
-from kvnode.server.core.raft.core import Core
+from kvnode.server.core.raft.core import Core, new_tuple
 from kvnode.server.core.raft.log import entry_bytes
 from kvnode.server.core.raft.messages import (
     AppendEntries,
@@ -94,9 +94,8 @@ def _send_append(core: Core, node: NodeId, progress: Progress) -> bool:
         else ()
     )
     commit = core.log.commit_index
-    core.send(
-        AppendEntries(core.id, node, core.term, LogId(prev_index, prev_term), entries, commit)
-    )
+    prev = new_tuple(LogId, (prev_index, prev_term))
+    core.send(new_tuple(AppendEntries, (core.id, node, core.term, prev, entries, commit)))
     last = entries[-1].index if entries else prev_index
     size = sum(map(entry_bytes, entries))
     progress.sent(last, size, len(entries), core.tick_count)
@@ -213,7 +212,7 @@ def _send_heartbeat(core: Core, node: NodeId, progress: Progress) -> None:
     # The follower's log may differ beyond its match index, so it must not commit further (RC-25).
     commit = min(core.log.commit_index, progress.match_index)
     progress.commit_sent = max(progress.commit_sent, commit)
-    core.send(Heartbeat(core.id, node, core.term, commit, core.read_round))
+    core.send(new_tuple(Heartbeat, (core.id, node, core.term, commit, core.read_round)))
 
 
 def handle_append_reply(core: Core, message: AppendEntriesReply) -> None:
@@ -327,23 +326,14 @@ def handle_append(core: Core, message: AppendEntries) -> None:
 
 def _accept(core: Core, message: AppendEntries | InstallSnapshot, matched: Index) -> None:
     prev = message.prev.index if isinstance(message, AppendEntries) else message.meta.last.index
-    core.send(
-        AppendEntriesReply(
-            core.id,
-            message.sender,
-            core.term,
-            prev,
-            rejected=False,
-            match_index=matched,
-            hint_term=Term(0),
-        )
-    )
+    fields = (core.id, message.sender, core.term, prev, False, matched, 0)
+    core.send(new_tuple(AppendEntriesReply, fields))
 
 
 def handle_heartbeat(core: Core, message: Heartbeat) -> None:
     """Update the commit index, and confirm the leader's term and read round."""
     core.log.commit_to(message.commit_index)
-    core.send(HeartbeatReply(core.id, message.sender, core.term, message.read_round))
+    core.send(new_tuple(HeartbeatReply, (core.id, message.sender, core.term, message.read_round)))
 
 
 def handle_install_snapshot(core: Core, message: InstallSnapshot) -> None:

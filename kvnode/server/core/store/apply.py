@@ -1,7 +1,6 @@
 """The loop that applies entries to a batch. Every write on every node passes through it."""
 
 from collections.abc import Callable, Sequence
-from contextlib import closing
 from struct import error as StructError
 from typing import Final
 
@@ -86,7 +85,7 @@ def _spilling(
     batch: Batch, steps: Steps[Result], bytes_max: int, create_scratch: Callable[[], Scratch]
 ) -> Steps[Result]:
     """Run the steps of a handler, and spill its writes whenever they exceed ``bytes_max``."""
-    with closing(steps):
+    try:
         while True:
             try:
                 job = next(steps)
@@ -99,6 +98,8 @@ def _spilling(
                 target = target.open_fork
             if not target.is_pinned and target.memory_bytes() > bytes_max:
                 yield from target.spilling(create_scratch)
+    finally:
+        steps.close()
 
 
 def notify_listeners(

@@ -10,7 +10,6 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import closing
 from heapq import merge
 from itertools import chain, islice
-from struct import Struct
 from typing import Any, Final
 
 from kvnode.common.scheduling.steps import Steps, finish
@@ -91,8 +90,6 @@ _BYTES_PER_ROW: Final = 2048
 """This many ``handled_bytes`` count as one row in ``is_full``."""
 
 _from_bytes: Final = int.from_bytes
-_order: Final = Struct(">Q").pack
-_width: Final = Struct(">I").pack
 _REVISION_BYTES: Final[int] = REVISION_HEAD.size
 
 _INLINE_CAUSES: Final = sum(
@@ -766,6 +763,10 @@ class Batch:
         return self.overlay.items()
 
 
+def _order(index: int) -> bytes:
+    return index.to_bytes(8, "big")
+
+
 def _revision_key_of(raw: bytes) -> bytes:
     """Convert a raw key of ``CHANGES`` to that of ``REVISIONS``."""
-    return b"".join((b"r", _width(len(raw) - 9), raw[9:], raw[1:9]))
+    return b"".join((b"r", (len(raw) - 9).to_bytes(4, "big"), raw[9:], raw[1:9]))

@@ -85,15 +85,21 @@ class CatalogReader:
 
     def node(self, name: str) -> Node | None:
         """Return a node, or None."""
-        return self._get(node_key(name), decode_node)
+        raw = node_key(name)
+        record = self._source.get(raw)
+        return None if record is None else decode_node(raw, record)
 
     def service(self, node: str, service_id: str) -> Service | None:
         """Return a service of a node, or None."""
-        return self._get(service_key(node, service_id), decode_service)
+        raw = service_key(node, service_id)
+        record = self._source.get(raw)
+        return None if record is None else decode_service(raw, record)
 
     def check(self, node: str, check_id: str) -> Check | None:
         """Return a check of a node, or None."""
-        return self._get(check_key(node, check_id), decode_check)
+        raw = check_key(node, check_id)
+        record = self._source.get(raw)
+        return None if record is None else decode_check(raw, record)
 
     def claimed_by(self, service: Service) -> Service | None:
         """Return the cluster's instance that registering a service on a member would replace, or None."""

@@ -20,10 +20,10 @@ from typing import Any, Final
 
 from kvnode.common.scheduling.steps import Steps, finish, free
 from kvnode.server.core.store.batch import Batch
-from kvnode.server.core.store.commands.base import DECLARATIONS, HANDLERS, Command, Extent, unwrap
-from kvnode.server.core.store.commands.kv import KvDeleteTree, delete_rows
+from kvnode.server.core.store.commands.base import HANDLERS, Command
+from kvnode.server.core.store.commands.kv import KvDeleteTree
+from kvnode.server.core.store.commands.kv_delete import delete_rows, history_bytes
 from kvnode.server.core.store.encoding.history import (
-    change_bytes,
     change_key,
     encode_change,
     revision_size,
@@ -54,12 +54,6 @@ _SLACK: Final = 256 * 1024
 """An upper bound on the history size of one key with an empty value."""
 _ROWS_PER_STEP: Final = 16
 """Keys of a tree that are deleted per step."""
-
-
-def extents_of(command: Command) -> list[Extent]:
-    """Return the candidates for precomputation: the command itself, or a transaction's tree deletes."""
-    extents = DECLARATIONS[type(inner := unwrap(command))].extents
-    return extents(inner) if extents else []
 
 
 class PrecomputedEntry(ABC):
@@ -201,7 +195,7 @@ class PrecomputedTree(PrecomputedEntry):
         with closing(self._snapshot.scan(*self._range)) as rows:
             while chunk := list(islice(rows, _ROWS_PER_STEP)):
                 self.keys += finish(delete_rows(written, self._index, chunk))
-                self._history_bytes += sum(_history_bytes(raw, old) for raw, old in chunk)
+                self._history_bytes += history_bytes(chunk)
                 writes, written.overlay = written.overlay, {}
                 yield from writes.items()
 
@@ -247,14 +241,11 @@ class PrecomputedTree(PrecomputedEntry):
         stop = 2 * batch.history_limit
         if self._is_recorded:
             rows = [(raw, self._engine.get(raw)) for raw in self._changed]
-            return (
-                batch.history_floor < self._index
-                and size + sum(_history_bytes(raw, row) for raw, row in rows if row) <= stop
-            )
+            return batch.history_floor < self._index and size + history_bytes(rows) <= stop
         before = self._before
         if not self._changed and batch.history_limit == before.history_limit:
             return batch.history_bytes >= before.history_bytes or size - _SLACK > stop
-        changed_bytes = sum(_history_bytes(raw, row) for raw, row in self._changed.items() if row)
+        changed_bytes = history_bytes(self._changed.items())
         return size - changed_bytes - _SLACK > stop
 
 
@@ -380,11 +371,6 @@ class _TrackedSnapshot:
         yield from free(self._rows)
         for ranges in self._ranges.values():
             yield from free(ranges)
-
-
-def _history_bytes(raw: bytes, old: bytes) -> int:
-    """Return the history size of a deleted key (see ``Batch.record``)."""
-    return change_bytes(change_key(0, raw[1:]), revision_size(old))
 
 
 def _worker_barrier() -> None:

@@ -26,7 +26,7 @@ from kvnode.server.core.store.changes import (
 )
 from kvnode.server.core.store.client_limits import read_client_limits
 from kvnode.server.core.store.commands import cluster, history, restore
-from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.base import Command, extents_of
 from kvnode.server.core.store.commands.kv import KvDeleteTree
 from kvnode.server.core.store.commands.restore import RestoreFinish
 from kvnode.server.core.store.encoding.records import (
@@ -46,7 +46,6 @@ from kvnode.server.core.store.precompute import (
     PrecomputedCommand,
     PrecomputedEntry,
     PrecomputedTree,
-    extents_of,
 )
 from kvnode.server.core.store.quotas import (
     read_prefixes,
@@ -60,13 +59,13 @@ DIGESTS_KEPT: Final = 1 << 15
 """Number of recent indexes for which ``digest_at`` knows the digest."""
 
 
-SMALL_BATCH_ROWS_MAX: Final = 2000
+SMALL_BATCH_ROWS_MAX = 2000
 """Batches with more rows than this are written to the engine in steps."""
 
 SMALL_BATCH_BYTES_MAX: Final = 1024 * 1024
 """Batches with more ``handled_bytes`` than this are also written in steps, which limits their disk space."""
 
-SPILL_BYTES: Final = 64 * 1024 * 1024
+SPILL_BYTES = 64 * 1024 * 1024
 """A batch that needs more memory than this is moved to a temporary file (see ``spill``)."""
 
 TRACKED_ROWS_FACTOR: Final = 10

@@ -52,13 +52,13 @@ _CRC: Final = Struct("<I")
 _FRAME: Final = Struct(
     "<HBBIIQII"
 )  # magic, type, flags, payload bytes, count, first index, body crc, 0
-_FRAME_MAGIC = 0x4B76
+_FRAME_MAGIC: Final = 0x4B76
 _FRAME_MAGIC_BYTES = _FRAME_MAGIC.to_bytes(2, "little")
 _ENTRY: Final = Struct("<QIB3x")  # term, data bytes, kind
-_PADDING = b"\xff" * (ALIGN + 8)
-_PADDING_MIN = 8
-_MASKED = 1
-_ZERO_RUN = bytes(128)
+_PADDING: Final = b"\xff" * (ALIGN + 8)
+_PADDING_MIN: Final = 8
+_MASKED: Final = 1
+_ZERO_RUN: Final = bytes(128)
 _KINDS = {int(kind): kind for kind in EntryKind}
 
 assert _SEGMENT.size < SECTOR - _CRC.size

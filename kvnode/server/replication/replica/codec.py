@@ -26,7 +26,7 @@ from kvnode.server.core.store.commands.table import KINDS
 from kvnode.server.core.store.encoding.history import STAMP_TIME
 from kvnode.server.core.store.encoding.records import KVPair, named
 from kvnode.server.core.store.encoding.ttls import stamp_time
-from kvnode.server.core.store.encoding.validation import checker, constructor, is_session_id
+from kvnode.server.core.store.encoding.validation import builder, checker, is_session_id
 from kvnode.server.core.store.results import Refused, Result, TxnError, TxnOutcome, TxnRecord
 
 PAIRS_PER_STEP = 2000
@@ -36,8 +36,8 @@ _STAMPED: Final = 0xC1
 """The first byte of an entry with a time. msgpack never uses this byte."""
 _STAMP_END: Final[int] = 1 + STAMP_TIME.size
 
-_packer = msgpack.Packer(use_bin_type=True)
-_pack = _packer.pack
+_packer: Final = msgpack.Packer(use_bin_type=True)
+_pack: Final = _packer.pack
 
 _NUMBERS: Final = {kind: number for number, kind in KINDS.items()}
 MAY_BE_NEW: Final = frozenset(filter(may_need_level, _NUMBERS))
@@ -48,10 +48,10 @@ _SET_HEAD: Final[Any] = (_SET,)
 _SET_PARTS: Final = 1 + len(KvSet._fields)
 assert KvSet not in MAY_BE_NEW, "the fast path encodes all fields"
 
-_PURGE_START: Final = _pack((_NUMBERS[PurgeHistory], b"", False))[:2]
-_MOVED_PURGE_START: Final = _pack((_NUMBERS[PurgeHistory], b"", False, ()))[:2]
+_PURGE_START: Final[bytes] = _pack((_NUMBERS[PurgeHistory], b"", False))[:2]
+_MOVED_PURGE_START: Final[bytes] = _pack((_NUMBERS[PurgeHistory], b"", False, ()))[:2]
 """The array header and the type number of an encoded purge, without and with ``moved``."""
-_SWEEP_START: Final = _pack((_NUMBERS[SweepFiles], 0))[:2]
+_SWEEP_START: Final[bytes] = _pack((_NUMBERS[SweepFiles], 0))[:2]
 _PROTECTIONS_START: Final = _pack((_NUMBERS[SetProtections], ()))[:2]
 _WRAPPER_BYTES_MAX: Final = 1024
 """The stamp and the wrappers before a command are shorter than this."""
@@ -60,9 +60,9 @@ _NEVER_INSIDE: Final = {
     Idempotent: ((_NUMBERS[Idempotent],), (_NUMBERS[Permitted],)),
     Permitted: ((_NUMBERS[Permitted],),),
 }
-_record: Final = constructor(TxnRecord)
+_RECORD: Final = builder(TxnRecord)
 _is_record: Final = checker(TxnRecord)
-_CONSTRUCTORS: Final = {number: constructor(kind) for number, kind in KINDS.items()}
+_BUILDERS: Final = {number: builder(kind) for number, kind in KINDS.items()}
 
 
 def encode(command: Command) -> bytes:
@@ -71,15 +71,16 @@ def encode(command: Command) -> bytes:
     return data
 
 
-def _parts(command: Any) -> tuple[Any, ...]:
+def _parts(command: Any) -> list[Any]:
     kind = type(command)
-    if kind in WRAPPERS:
-        at = WRAPPERS[kind]
-        end = len(command)
-        while end > at + 1 and not command[end - 1]:  # older nodes cannot decode newer fields
-            end -= 1
-        return _NUMBERS[kind], *command[:at], _parts(command[at]), *command[at + 1 : end]
-    return (_NUMBERS[kind], *(as_written(command) if kind in MAY_BE_NEW else command))
+    at = WRAPPERS.get(kind)
+    fields: tuple[Any, ...] = as_written(command) if at is None and kind in MAY_BE_NEW else command
+    parts: list[Any] = [_NUMBERS[kind], *fields]
+    if at is not None:
+        parts[at + 1] = _parts(fields[at])
+        while len(parts) > at + 2 and not parts[-1]:  # older nodes cannot decode newer fields
+            parts.pop()
+    return parts
 
 
 def stamp_prefix(now: float) -> bytes:
@@ -113,10 +114,11 @@ def decode(data: bytes) -> Command:
 
 def decode_purge(data: bytes) -> PurgeHistory | SweepFiles | None:
     """Return the purge or sweep in a command entry, or None. Few other entries are decoded."""
+    start = data[:_WRAPPER_BYTES_MAX]
     if (
-        data.find(_PURGE_START, 0, _WRAPPER_BYTES_MAX) < 0
-        and data.find(_MOVED_PURGE_START, 0, _WRAPPER_BYTES_MAX) < 0
-        and not data.startswith(_SWEEP_START, _STAMP_END)
+        _PURGE_START not in start
+        and _MOVED_PURGE_START not in start
+        and not start[_STAMP_END:].startswith(_SWEEP_START)
     ):
         return None
     command = unwrap(decode(data))
@@ -133,18 +135,18 @@ def decode_protections(data: bytes) -> SetProtections | None:
 
 def _build(parts: tuple[Any, ...]) -> Command:
     number, *fields = parts
-    build = _CONSTRUCTORS.get(number)
-    if build is None:
+    of_kind = _BUILDERS.get(number)
+    if of_kind is None:
         raise VersionTooOld(
             f"the log holds a command of type {number}, unknown to this version: upgrade this node"
         )
-    if build in WRAPPERS:
-        at = WRAPPERS[build]
+    at = WRAPPERS.get(of_kind.kind)
+    if at is not None:
         inner = fields[at] if at < len(fields) else None
-        if not isinstance(inner, tuple) or inner[:1] in _NEVER_INSIDE[build]:
+        if not isinstance(inner, tuple) or inner[:1] in _NEVER_INSIDE[of_kind.kind]:
             raise InvariantBroken("the log holds a wrapper whose inner command is invalid")
         fields[at] = _build(inner)
-    command: Command = build(*fields)
+    command: Command = of_kind.build(fields)
     return command
 
 
@@ -235,7 +237,7 @@ def _decoding_outcome(data: bytes) -> Steps[TxnOutcome]:
         outcome = TxnOutcome(
             tuple(pairs),
             tuple([TxnError(*item) for item in errors]),
-            tuple([_record(*item) for records in more for item in records]),
+            tuple([_RECORD.build(item) for records in more for item in records]),
         )
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         raise RemoteProtocolError(f"a transaction result cannot be decoded: {error}") from error

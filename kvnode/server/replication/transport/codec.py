@@ -22,6 +22,7 @@ from kvnode.errors import (
     RemoteProtocolError,
     TookEffect,
 )
+from kvnode.server.core.raft.core import new_tuple
 from kvnode.server.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -102,9 +103,8 @@ def _append_entries(raw: Any) -> AppendEntries:
     if type(rows) is not tuple:
         raise RemoteProtocolError("entries must be an array")
     entries = _entries(rows, prev, term) if rows else ()
-    return AppendEntries(
-        _node_id(sender), _node_id(to), Term(term), prev, entries, Index(_natural(commit_index))
-    )
+    fields = (_node_id(sender), _node_id(to), term, prev, entries, _natural(commit_index))
+    return new_tuple(AppendEntries, fields)
 
 
 def _entries(rows: tuple[Any, ...], prev: LogId, term_max: int) -> tuple[Entry, ...]:
@@ -114,8 +114,6 @@ def _entries(rows: tuple[Any, ...], prev: LogId, term_max: int) -> tuple[Entry, 
     equal (``True``, ``1.0``) never enters the log.
     """
     entries: list[Entry] = []
-    append = entries.append
-    new_tuple = tuple.__new__
     kinds, membership = _KINDS, int(EntryKind.MEMBERSHIP)
     index, term = int(prev.index), int(prev.term)
     if prev.index + len(rows) >= INT_LIMIT:
@@ -133,7 +131,7 @@ def _entries(rows: tuple[Any, ...], prev: LogId, term_max: int) -> tuple[Entry, 
         entry = new_tuple(Entry, (index, term, kinds[kind], data))
         if kind == membership:
             _membership(data)
-        append(entry)
+        entries.append(entry)
     return tuple(entries)
 
 
@@ -187,7 +185,7 @@ def _flag(value: Any) -> bool:
 
 def _log_id(value: Any) -> LogId:
     index, term = value
-    return LogId(Index(_natural(index)), Term(_natural(term)))
+    return new_tuple(LogId, (_natural(index), _natural(term)))
 
 
 def _node_id(value: Any) -> Any:
@@ -212,12 +210,10 @@ def _decoder(kind: Any) -> Callable[[Any], Message]:
     checks = [_CHECKS[hint] for hint in get_type_hints(kind).values()]
     size = 1 + len(checks)
     numbered = list(enumerate(checks, 1))
-    new_tuple: Any = tuple.__new__
 
     def decode(raw: Any) -> Message:
         if len(raw) != size:
             raise RemoteProtocolError(f"a message with {len(raw)} fields instead of {size}")
-        # ``tuple.__new__`` takes half the time of ``kind(...)``.
         message: Message = new_tuple(kind, [check(raw[at]) for at, check in numbered])
         return message
 

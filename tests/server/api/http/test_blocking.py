@@ -139,6 +139,7 @@ async def test_a_failing_read_after_the_wake_is_an_error(server, replica):
     writer.close()
 
 
+@pytest.mark.interpreted
 async def test_watchers_of_one_list_share_one_response(server, replica, monkeypatch):
     index = await put(replica, b"a/1", b"1")
     views = []
@@ -158,6 +159,7 @@ async def test_watchers_of_one_list_share_one_response(server, replica, monkeypa
     await close(streams)
 
 
+@pytest.mark.interpreted
 async def test_watchers_of_one_service_share_one_response(server, replica, monkeypatch):
     created = []
     real = Store.view

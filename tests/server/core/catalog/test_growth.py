@@ -1,5 +1,7 @@
 """The leader limits the checks of a service or node across requests."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from kvnode.common import limits
@@ -116,6 +118,38 @@ def test_repeated_service_counts_while_it_is_in_flight(leader: Leader) -> None:
     assert leader.propose(register(LARGE_TAGS)) == ""
     leader.store.apply_batch([(len(leader.log) - 1, leader.log[-2])])
     assert "times the number of checks" in leader.propose(Register("n", checks=checks(100)))
+
+
+@pytest.mark.parametrize(
+    ("command", "scans"),
+    [
+        (register(("t",), 2), 0),
+        (Register("n", checks=checks(2)), 0),
+        (Register("n", checks=checks(1, "own", owner="")), 0),
+        (register(("t", "u"), 2), 1),
+        (Register("n", checks=checks(3)), 1),
+        (Register("n", checks=checks(1, notes="n" * 100)), 1),
+        (Register("n", checks=checks(1, "own")), 1),
+    ],
+)
+def test_checks_are_scanned_only_if_a_quantity_may_grow(
+    leader: Leader, monkeypatch, command: Register, scans: int
+) -> None:
+    leader.force(register(("t",), 2))
+    leader.force(Register("n", checks=checks(1, "own", owner="")))
+    monkeypatch.setattr(MemoryEngine, "scan", scan := Mock(wraps=leader.store.engine.scan))
+    assert leader.propose(command) == ""
+    assert scan.call_count == scans
+
+
+def test_check_cannot_regain_its_stored_size_after_another_took_the_space(leader: Leader) -> None:
+    notes = "n" * (limits.CHECKS_SIZE.maximum * 2 // 3)
+    large = Register("n", checks=checks(1, notes=notes))
+    leader.force(register())
+    leader.force(large)
+    assert leader.propose(Register("n", checks=checks(1))) == ""
+    assert leader.propose(Register("n", checks=checks(1, "x", notes=notes))) == ""
+    assert 'service "s"' in leader.propose(large)
 
 
 def test_deleted_checks_no_longer_count(leader: Leader) -> None:

@@ -164,6 +164,7 @@ def test_failed_sync_on_the_leader_acknowledges_nothing(cluster: SimulatedCluste
     assert cluster.leader() is not leader
 
 
+@pytest.mark.interpreted
 def test_messages_of_a_failed_cycle_are_not_sent(cluster: SimulatedCluster) -> None:
     """An invariant violation is detected while messages are already in the outbox."""
     leader = cluster.machines[0]

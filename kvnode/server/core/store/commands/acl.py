@@ -19,30 +19,24 @@ from kvnode.server.core.store.admin_log import AdminChange
 from kvnode.server.core.store.batch import Batch
 from kvnode.server.core.store.commands.base import (
     DECLARATIONS,
-    INTERNAL,
     AuditRecord,
     Command,
     applies,
-    execute,
-    unwrap,
 )
+from kvnode.server.core.store.commands.catalog_rows import ACL_INDEX as ACL_INDEX
 from kvnode.server.core.store.commands.catalog_rows import advance_index
+from kvnode.server.core.store.commands.catalog_rows import read_acl_index as read_acl_index
 from kvnode.server.core.store.commands.check_names import ANY_CHECK
 from kvnode.server.core.store.commands.cluster import read_level
 from kvnode.server.core.store.commands.held_keys import (
     Bounds,
-    controlled_sessions,
-    held_ranges,
-    is_writable,
 )
-from kvnode.server.core.store.commands.id_conflicts import conflicts_of
 from kvnode.server.core.store.commands.permissions import (
     write,
 )
 from kvnode.server.core.store.encoding.history import (
     AUTHOR_BYTES_MAX,
     NAME_BYTES_MAX,
-    NAME_SEPARATOR,
 )
 from kvnode.server.core.store.encoding.records import (
     ACL,
@@ -57,9 +51,6 @@ from kvnode.server.core.store.encoding.validation import Name, bytes_between, ch
 from kvnode.server.core.store.engine import RowSource, scan_in_chunks
 from kvnode.server.core.store.results import Refused, Result
 
-ACL_INDEX: Final = "acl"
-"""Name of the index that every ACL change advances (``catalog_rows.advance_index``)."""
-_INDEX_KEY: Final = INDEXES + ACL_INDEX.encode()
 QUERY_INDEX: Final = "acl.queries"
 """Name of the index of prepared queries. It begins with ``ACL_INDEX``, so one prefix watch covers both."""
 _QUERY_INDEX_KEY: Final = INDEXES + QUERY_INDEX.encode()
@@ -168,6 +159,7 @@ class Permitted(NamedTuple):
     """Wraps a command that was authorized against the ACLs at index ``as_of``.
 
     Result: that of the wrapped command, or ``Refused`` if the ACLs changed after ``as_of``.
+    ``permitted_apply`` executes it.
     """
 
     as_of: int
@@ -182,47 +174,6 @@ class Permitted(NamedTuple):
     """The services and nodes, as resource and name, for which a registration was authorized. Its IDs must
     belong to no others.
     """
-
-
-@applies(Permitted, 41, INTERNAL)
-def run_permitted(batch: Batch, index: int, command: Permitted) -> Result | Steps[Result]:
-    """Execute the wrapped command unless its authorization is outdated."""
-    changed = read_acl_index(batch.get)
-    if changed > command.as_of:
-        return Result(Refused(RULES_CHANGED, changed), index)
-    if command.write_bounds and _uses_protected_session(batch, command):
-        return Result(Refused(RULES_CHANGED, index), index)
-    if command.owners and _conflicts_with_other_owner(batch, command):
-        return Result(Refused(RULES_CHANGED, index), index)
-    if batch.stamp:
-        batch.stamp += command.author
-        if command.author_name:
-            batch.stamp += NAME_SEPARATOR + command.author_name
-    return execute(batch, index, command.command)
-
-
-def _uses_protected_session(batch: Batch, command: Permitted) -> bool:
-    sessions = controlled_sessions(unwrap(command), batch.get)
-    return any(
-        not is_writable(number)
-        for session_id in sorted(set(sessions.values()))
-        for number, _ in held_ranges(batch.scan_in_order, session_id, command.write_bounds)
-    )
-
-
-def _conflicts_with_other_owner(batch: Batch, command: Permitted) -> bool:
-    inner = unwrap(command)
-    registrations = DECLARATIONS[type(inner)].registrations
-    return registrations is not None and any(
-        (conflict.owner.resource, conflict.owner.name) not in command.owners
-        for registration in registrations(inner)
-        for conflict in conflicts_of(registration, batch)
-    )
-
-
-def read_acl_index(get: Callable[[bytes], bytes | None]) -> int:
-    """Return the index of the last ACL change, or 0 if there was none."""
-    return find(get, _INDEX_KEY, decode_tombstone) or 0
 
 
 def read_query_index(get: Callable[[bytes], bytes | None]) -> int:

@@ -10,7 +10,7 @@ from ``@since``, and everything else from the ``Declaration``. ``CONTRIBUTING.md
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple, Protocol, Self
+from typing import Any, Final, NamedTuple, Protocol, Self, cast
 
 from kvnode.common.scheduling.steps import Steps
 from kvnode.errors import BadRequest
@@ -57,7 +57,7 @@ WRAPPERS: Final[dict[type[Command], int]] = {}
 """The commands that carry another one in a field named ``command``, with the position of that field."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Declaration[C: Command]:
     """The properties of a command class. Decorating the handler with it registers the command."""
 
@@ -136,8 +136,8 @@ def _within_quotas(batch: Batch, index: int, command: Command) -> Steps[Result]:
 
 def unwrap(command: Command, until: type[Command] | None = None) -> Command:
     """Return the innermost command, or the wrapper of class ``until`` if there is one."""
-    while type(command) in WRAPPERS and type(command) is not until:
-        command = command.command  # type: ignore[attr-defined]
+    while (at := WRAPPERS.get(type(command))) is not None and type(command) is not until:
+        command = cast("tuple[Command, ...]", command)[at]
     return command
 
 
@@ -152,6 +152,12 @@ def adds_data(command: Command) -> bool:
     """Whether a command can use more disk space."""
     adds = DECLARATIONS[type(inner := unwrap(command))].adds_data
     return adds if isinstance(adds, bool) else adds(inner)
+
+
+def extents_of(command: Command) -> list[Extent]:
+    """Return the candidates for precomputation: the command itself, or a transaction's tree deletes."""
+    extents = DECLARATIONS[type(inner := unwrap(command))].extents
+    return extents(inner) if extents else []
 
 
 def check_command(command: object) -> None:

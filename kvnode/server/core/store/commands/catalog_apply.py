@@ -73,6 +73,8 @@ from kvnode.server.core.store.encoding.catalog import (
     node_key,
     service_key,
     with_indexes,
+    with_result,
+    with_service,
 )
 from kvnode.server.core.store.encoding.records import (
     BOUND,
@@ -85,6 +87,7 @@ from kvnode.server.core.store.encoding.records import (
     Session,
     find,
     key_range,
+    named,
 )
 from kvnode.server.core.store.engine import Rows, RowSource
 from kvnode.server.core.store.results import RefusalReason, Refused, Result, Value
@@ -140,7 +143,7 @@ def register(batch: Batch, index: int, command: Register) -> Steps[Result]:
     except RegistrationError as error:
         return Result(Refused(RefusalReason.REGISTRY, key=str(error).encode()), index)
     batch.merge(fork)
-    return Result(value, index)
+    return named(Result, (value, index, 0))
 
 
 def register_in(batch: Batch, index: int, command: Register) -> Steps[Value]:
@@ -467,9 +470,8 @@ def update_check(batch: Batch, index: int, command: UpdateCheck) -> Steps[Result
     check = CatalogReader(batch).check(command.node, command.check_id)
     if check is None or not check.is_local or check.type != command.type:
         return Result(False, index)
-    check = check._replace(status=command.status, output=command.output)
-    yield from store_result(batch, index, check)
-    return Result(True, index)
+    yield from store_result(batch, index, with_result(check, command.status, command.output))
+    return named(Result, (True, index, 0))
 
 
 # -- reading ----------------------------------------------------------------------------------------
@@ -638,16 +640,16 @@ def set_check(
         service = CatalogReader(batch).service(check.node, check.service_id)
         if service is None:
             raise RegistrationError(_NO_SERVICE, missing_service_message(check))
-        check = check._replace(service_name=service.name, service_tags=service.tags)
+        check = with_service(check, service)
     if keep_status and found is not None:
-        check = check._replace(status=found.status, output=found.output)
+        check = with_result(check, found.status, found.output)
     if found is not None and found.status != check.status:
         batch.changes.append(StatusChange(index, check, found.status, is_registration))
     elif found is None and is_registration and is_outage_marker(check):
         batch.changes.append(StatusChange(index, check, PASSING, is_registration))
     if check.status == CRITICAL:
         yield from _end_sessions(batch, index, check.node, check.check_id, "became critical")
-    batch.changes.append(CheckChange(check))
+    batch.changes.append(named(CheckChange, (check,)))
     if found is not None and is_unchanged(check, found):
         return
     if check.type == MAINTENANCE or (found is not None and found.type == MAINTENANCE):
@@ -655,11 +657,12 @@ def set_check(
     create = index if found is None else found.create_index
     raw = check_key(check.node, check.check_id)
     put_record(batch, raw, with_indexes(check, create, index))
-    if found is not None:
+    has_moved = found is not None and fold(found.service_id) != fold(check.service_id)
+    if found is not None and has_moved:
         batch.overlay[by_service_key(found)] = None
     batch.overlay[by_service_key(check)] = b""
     yield from _check_touched(batch, index, check)
-    if found is not None and fold(found.service_id) != fold(check.service_id):
+    if found is not None and has_moved:
         yield from _check_left(batch, index, found)
 
 

@@ -1,5 +1,8 @@
 """Writes the catalog's rows and its named indexes."""
 
+from collections.abc import Callable
+from typing import Final
+
 from kvnode.server.core.store.batch import Batch
 from kvnode.server.core.store.changes import IndexChange
 from kvnode.server.core.store.encoding.catalog import (
@@ -16,6 +19,16 @@ from kvnode.server.core.store.encoding.records import (
     encode_tombstone,
     named,
 )
+
+ACL_INDEX: Final = "acl"
+"""Name of the index that every ACL change advances (``advance_index``)."""
+_ACL_INDEX_KEY: Final = INDEXES + ACL_INDEX.encode()
+
+
+def read_acl_index(get: Callable[[bytes], bytes | None]) -> int:
+    """Return the index of the last ACL change, or 0 if there was none."""
+    record = get(_ACL_INDEX_KEY)
+    return 0 if record is None else decode_tombstone(_ACL_INDEX_KEY, record)
 
 
 def advance_index(batch: Batch, index: int, name: str) -> None:

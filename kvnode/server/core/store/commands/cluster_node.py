@@ -5,6 +5,7 @@ run its probes.
 """
 
 from collections.abc import Callable
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
@@ -116,8 +117,11 @@ def write_items(batch: Batch, raw: bytes, items: tuple[Any, ...]) -> None:
 def read_items(get: _Get, raw: bytes) -> tuple[Any, ...]:
     """Return the tuple that ``write_items`` has stored, or an empty one."""
     record = get(raw)
-    if record is None:
-        return ()
+    return () if record is None else _decode_items(raw, record)
+
+
+@lru_cache(maxsize=4)  # with ACLs, the front nodes are read after every batch
+def _decode_items(raw: bytes, record: bytes) -> tuple[Any, ...]:
     body = record[MARK_BYTES:]
     if record != marked(raw, body) or body[0] != _VERSION:
         raise CorruptLog(f"the record {raw!r} is corrupt or has an unknown format")

@@ -41,9 +41,9 @@ from kvnode.server.core.store.encoding.results import pack, unpack
 from kvnode.server.core.store.encoding.validation import (
     UINT64_MAX,
     between,
+    builder,
     bytes_between,
     checker,
-    constructor,
 )
 from kvnode.server.core.store.results import (
     RefusalReason,
@@ -72,7 +72,7 @@ _OUTCOME: Final = 1
 _REFUSED: Final = 2
 
 
-_record = constructor(TxnRecord)
+_RECORD = builder(TxnRecord)
 
 
 class StoredResult(NamedTuple):
@@ -120,7 +120,7 @@ def decode_stored_result(raw: bytes, record: bytes) -> StoredResult:
             value = TxnOutcome(
                 tuple([KVPair(*pair) for pair in pairs]),
                 tuple([TxnError(*item) for item in errors]),
-                tuple([_record(*item) for records in more for item in records]),
+                tuple([_RECORD.build(item) for records in more for item in records]),
             )
         elif kind == _REFUSED:
             value = Refused(*value)

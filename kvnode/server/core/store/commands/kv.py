@@ -1,6 +1,5 @@
 """Consul's basic KV commands: set, delete and recursive delete. Also the reaping of tombstones."""
 
-from collections.abc import Iterable
 from contextlib import closing
 from typing import Final, NamedTuple
 
@@ -11,24 +10,19 @@ from kvnode.server.core.store.batch import Batch
 from kvnode.server.core.store.changes import KeyChange
 from kvnode.server.core.store.commands.base import INTERNAL, applies
 from kvnode.server.core.store.commands.cluster import read_level
+from kvnode.server.core.store.commands.kv_delete import delete_rows, drop_key
 from kvnode.server.core.store.commands.kv_put import put
 from kvnode.server.core.store.commands.permissions import (
     write,
     write_key,
 )
 from kvnode.server.core.store.encoding.records import (
-    HELD,
-    KEY_SESSION_SIZE_AT,
-    KEY_TIMED,
-    KEY_VERSION_AT,
     KV,
     TOMBSTONE_ORDER,
-    TOMBSTONES,
     TREE_TOMBSTONES,
     Cause,
     decode_key,
     decode_order_key,
-    holder_of,
     key_range,
     order_stop,
 )
@@ -38,7 +32,6 @@ HISTORY_PRECHECK_KEYS: Final = 300_000
 """In a store with this many keys, a tree delete first checks whether its history fits."""
 EMPTIED_KEYS_MIN: Final = 1000
 """After deleting this many keys, notify the engine that their range is empty."""
-_DELETE_TREE = int(Cause.DELETE_TREE)
 
 
 class KvSet(NamedTuple):
@@ -80,19 +73,6 @@ def delete_key(batch: Batch, index: int, command: KvDelete) -> Result:
     return Result(True, index)
 
 
-def drop_key(batch: Batch, index: int, key: bytes, old: bytes, cause: Cause) -> None:
-    """Delete an existing key and write a tombstone. Its lock is released without a lock-delay."""
-    batch.remove(KV + key, old)
-    holder = holder_of(old)
-    if holder:
-        batch.overlay[HELD + holder + key] = None
-    if old[KEY_VERSION_AT] == KEY_TIMED:
-        batch.end_ttl(key)
-    batch.count -= 1
-    batch.add_tombstone(TOMBSTONES, key, index)
-    batch.changed(index, key, old, cause)
-
-
 class KvDeleteTree(NamedTuple):
     """Delete every key that starts with ``prefix``; an empty prefix deletes all. Result: True."""
 
@@ -129,30 +109,6 @@ def delete_tree(batch: Batch, index: int, command: KvDeleteTree) -> Steps[Result
         batch.kv_index = index
         batch.changes.append(KeyChange(index, prefix, True))
     return Result(True, index)
-
-
-def delete_rows(batch: Batch, index: int, rows: Iterable[tuple[bytes, bytes]]) -> Steps[int]:
-    """Delete the given key rows and return their number.
-
-    The caller must write the tombstone and update the key count and the KV index.
-    """
-    overlay = batch.overlay
-    deleted = 0
-    recording = batch.recording and index > batch.history_floor
-    for raw, old in rows:
-        batch.remove(raw, old)
-        if batch.quotas is not None:
-            batch.quotas.count(batch.usage, raw[1:], old, -1)
-        if old[KEY_SESSION_SIZE_AT]:
-            overlay[HELD + holder_of(old) + raw[1:]] = None
-        if recording and not batch.record(index, raw[1:], old, _DELETE_TREE):
-            yield from batch.restart_history(index)
-            recording = False
-        if old[KEY_VERSION_AT] == KEY_TIMED:
-            batch.end_ttl(raw[1:])
-        deleted += 1
-        yield
-    return deleted
 
 
 class ReapTombstones(NamedTuple):

@@ -10,7 +10,7 @@ from kvnode.server.core.feature_levels import since
 from kvnode.server.core.features import Feature
 from kvnode.server.core.store.batch import Batch
 from kvnode.server.core.store.commands.base import applies
-from kvnode.server.core.store.commands.kv import drop_key
+from kvnode.server.core.store.commands.kv_delete import drop_key
 from kvnode.server.core.store.commands.kv_put import matches, put_pair
 from kvnode.server.core.store.commands.permissions import Access, Permission
 from kvnode.server.core.store.encoding.records import Cause, KVPair

@@ -8,7 +8,7 @@ from kvnode.common.scheduling.steps import Steps
 from kvnode.common.sensitive import Marks
 from kvnode.server.core.store.batch import Batch
 from kvnode.server.core.store.commands.base import applies
-from kvnode.server.core.store.commands.kv import drop_key
+from kvnode.server.core.store.commands.kv_delete import drop_key
 from kvnode.server.core.store.commands.kv_put import matches, put_pair
 from kvnode.server.core.store.commands.permissions import (
     Access,

@@ -11,7 +11,7 @@ from kvnode.server.core.features import Feature
 from kvnode.server.core.store.batch import Batch
 from kvnode.server.core.store.cluster_time import ClusterTime, read_time, time_rows
 from kvnode.server.core.store.commands.base import INTERNAL, applies
-from kvnode.server.core.store.commands.kv import drop_key
+from kvnode.server.core.store.commands.kv_delete import drop_key
 from kvnode.server.core.store.encoding.records import KV, TTLS, Cause, find, ttl_of
 from kvnode.server.core.store.encoding.ttls import Countdown, decode_ttl
 from kvnode.server.core.store.encoding.validation import Int63, at_most

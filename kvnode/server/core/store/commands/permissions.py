@@ -23,6 +23,7 @@ from kvnode.server.core.store.encoding.catalog import (
     is_unchanged,
     service_key,
 )
+from kvnode.server.core.store.encoding.records import named
 from kvnode.server.core.store.engine import RowSource
 
 
@@ -67,7 +68,17 @@ _Owners = Callable[[], list[Node]]
 
 def write(resource: str, name: bytes = b"", below: bool = False) -> list[Permission]:
     """Require write on a resource."""
-    return [Permission(resource, Access.WRITE, name, below)]
+    return [_required(resource, Access.WRITE, name, below)]
+
+
+def _required(resource: str, access: Access, name: bytes, below: bool = False) -> Permission:
+    """Build a permission several times as fast as its class does."""
+    return named(Permission, (resource, access, name, below, None, False))
+
+
+def service_permission(service: Service) -> Permission:
+    """Return the permission that is required to write a service."""
+    return _required("service", Access.WRITE, service.name.encode())
 
 
 def write_key(command: Any, _source: RowSource) -> list[Permission]:
@@ -83,7 +94,7 @@ def to_register(
     yield from _set_node(command, catalog, owners)
     service = command.service
     if service is not None:
-        yield Permission("service", Access.WRITE, service.name.encode())
+        yield service_permission(service)
     for check in command.checks:
         is_covered = service is not None and check.service_id == service.service_id
         yield from _set_check(check, catalog, is_covered=is_covered)
@@ -122,14 +133,14 @@ def _set_node(
 
 
 def _of_node(name: str) -> Permission:
-    return Permission("node", Access.WRITE, name.encode())
+    return _required("node", Access.WRITE, name.encode())
 
 
 def check_permission(catalog: CatalogReader, check: Check) -> Permission:
     """Return the permission that is required to write a check: that of its service or its node."""
     service = catalog.service(check.node, check.service_id) if check.service_id else None
     if service is not None:
-        return Permission("service", Access.WRITE, service.name.encode())
+        return service_permission(service)
     return _of_node(check.node)
 
 
@@ -214,4 +225,4 @@ def _of_key(op: TxnOp) -> Permission:
     # As in Consul, ``check-not-exists`` requires write access.
     writes = op.verb in WRITING_VERBS or op.verb == Verb.CHECK_NOT_EXISTS
     access = Access.WRITE if writes else Access.READ
-    return Permission("key", access, op.key, below=op.verb == Verb.DELETE_TREE)
+    return _required("key", access, op.key, below=op.verb == Verb.DELETE_TREE)

@@ -18,7 +18,7 @@ from kvnode.server.core.store.catalog_reads import CatalogReader
 from kvnode.server.core.store.changes import LockEnded, SessionChange
 from kvnode.server.core.store.commands.base import ANY_SESSION, INTERNAL, applies
 from kvnode.server.core.store.commands.cluster_node import ensure_cluster_node
-from kvnode.server.core.store.commands.kv import drop_key
+from kvnode.server.core.store.commands.kv_delete import drop_key
 from kvnode.server.core.store.commands.kv_put import PutMode as PutMode
 from kvnode.server.core.store.commands.kv_put import lock_key, put_key, unlock_key
 from kvnode.server.core.store.commands.permissions import (

@@ -7,14 +7,20 @@ which Consul lists them. A record is its mark, a version and the fields in a sel
 """
 
 import re
-from collections.abc import Callable
-from functools import partial
 from struct import Struct
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from kvnode.errors import CorruptLog
-from kvnode.server.core.feature_levels import as_written, since
-from kvnode.server.core.features import Feature
+from kvnode.server.core.feature_levels import as_written
+from kvnode.server.core.store.encoding.catalog_types import CRITICAL as CRITICAL
+from kvnode.server.core.store.encoding.catalog_types import NO_DEFINITION as NO_DEFINITION
+from kvnode.server.core.store.encoding.catalog_types import AnyRecord as AnyRecord
+from kvnode.server.core.store.encoding.catalog_types import Check as Check
+from kvnode.server.core.store.encoding.catalog_types import CheckDefinition as CheckDefinition
+from kvnode.server.core.store.encoding.catalog_types import Node as Node
+from kvnode.server.core.store.encoding.catalog_types import Pairs as Pairs
+from kvnode.server.core.store.encoding.catalog_types import Record as Record
+from kvnode.server.core.store.encoding.catalog_types import Service as Service
 from kvnode.server.core.store.encoding.records import (
     BOUND,
     CHECKS,
@@ -27,11 +33,8 @@ from kvnode.server.core.store.encoding.records import (
 )
 from kvnode.server.core.store.encoding.results import pack, packed_items, unpack
 from kvnode.server.core.store.encoding.validation import (
-    Int63,
-    Name,
-    NonEmptyName,
-    Signed,
-    constructor,
+    Builder,
+    builder,
 )
 
 NODE_INDEX: Final = "nodes"
@@ -42,7 +45,6 @@ EXTINCTION_INDEX: Final = "service_last_extinction"
 
 PASSING: Final = "passing"
 WARNING: Final = "warning"
-CRITICAL: Final = "critical"
 MEMBER_CHECK: Final = "serfHealth"
 """The check that every member has, and that sessions are bound to by default."""
 UNREACHABLE_CHECK: Final = "_node_unreachable"
@@ -65,6 +67,7 @@ HTTP_STATUS: Final = re.compile(r"HTTP \w+ \S+: ([0-9]{3}) ")
 """The start of the output of an HTTP probe that got a response. Applying an entry depends on it."""
 
 VERSION: Final = 1
+_BODY_START: Final = bytes((VERSION,))
 
 DECODED_BYTES_MAX: Final = 4 * 1024 * 1024
 """Total encoded size of the records in ``DecodedRows``. Decoded, they take about five times as much
@@ -74,188 +77,6 @@ memory.
 _ID_HEAD: Final = Struct(f"<{MARK_BYTES + 7}xI")
 """The start of a node record: mark, version, tuple tag and size, string tag, and the length of the ID."""
 
-Pairs = tuple[tuple[str, str], ...]
-
-
-class Node(NamedTuple):
-    """One node of the catalog."""
-
-    node_id: str
-    """A UUID, or empty."""
-    name: NonEmptyName
-    address: str
-    tagged_addresses: Pairs = ()
-    meta: Pairs = ()
-    create_index: Signed = 0
-    modify_index: Signed = 0
-
-
-@since(
-    former_node=Feature.CLUSTER_NODE,
-    via_cluster=Feature.CLUSTER_NODE,
-    source=Feature.SHARED_IDS,
-    displaced=Feature.SHARED_IDS,
-)
-class Service(NamedTuple):
-    """One instance of a service."""
-
-    node: NonEmptyName
-    service_id: NonEmptyName
-    """Unique on its node."""
-    name: NonEmptyName
-    tags: tuple[str, ...] = ()
-    address: str = ""
-    """If empty, the node's address applies."""
-    tagged_addresses: tuple[tuple[str, str, Signed], ...] = ()
-    """Name, address, port."""
-    meta: Pairs = ()
-    port: Signed = 0
-    weights: tuple[Signed, Signed] = (1, 1)
-    """The weights while passing and while warning."""
-    enable_tag_override: bool = False
-    create_index: Signed = 0
-    modify_index: Signed = 0
-    former_node: Name = ""
-    """On the cluster's node: the member that handed the instance over, and may take it back."""
-    via_cluster: bool = False
-    """On a member: the instance and the cluster's instance with the same ID and name replace each other."""
-    source: Name = ""
-    """On the cluster's node: the IP address from which the instance was registered, if that is its own."""
-    displaced: tuple[str, ...] = ()
-    """The ``source`` of each earlier instance with this ID. Requests from there leave this one alone."""
-
-
-@since(
-    disable_redirects=Feature.CHECK_OPTIONS,
-    tls_server_name=Feature.CHECK_OPTIONS,
-    tcp_use_tls=Feature.CHECK_OPTIONS,
-    success_before_passing=Feature.CHECK_OPTIONS,
-    failures_before_warning=Feature.CHECK_OPTIONS,
-    failures_before_critical=Feature.CHECK_OPTIONS,
-    udp=Feature.MORE_CHECK_TYPES,
-    grpc=Feature.MORE_CHECK_TYPES,
-    grpc_use_tls=Feature.MORE_CHECK_TYPES,
-    h2ping=Feature.MORE_CHECK_TYPES,
-    h2ping_use_tls=Feature.MORE_CHECK_TYPES,
-    alias_node=Feature.MORE_CHECK_TYPES,
-    alias_service=Feature.MORE_CHECK_TYPES,
-    is_remote=Feature.REMOTE_CHECKS,
-)
-class CheckDefinition(NamedTuple):
-    """The target and schedule of a health check. All defaults mean that the status is updated
-    externally.
-    """
-
-    http: str = ""
-    """A URL."""
-    method: str = ""
-    header: tuple[tuple[str, tuple[str, ...]], ...] = ()
-    body: str = ""
-    tls_skip_verify: bool = False
-    tcp: str = ""
-    """``host:port``."""
-    interval_ns: Int63 = 0
-    timeout_ns: Int63 = 0
-    deregister_ns: Int63 = 0
-    """Deregister the service after the check has been critical for this long. 0 disables this."""
-    ttl_ns: Int63 = 0
-    disable_redirects: bool = False
-    """Treat a redirect as the final response."""
-    tls_server_name: str = ""
-    """The name expected in the server's certificate. Defaults to the target host."""
-    tcp_use_tls: bool = False
-    success_before_passing: Int63 = 0
-    """Consecutive successes required before the check passes again. 0 acts as 1."""
-    failures_before_warning: Int63 = 0
-    """Consecutive failures before the status becomes ``warning``. 0 skips that status."""
-    failures_before_critical: Int63 = 0
-    udp: str = ""
-    """``host:port``."""
-    grpc: str = ""
-    """``host:port`` or ``host:port/service``."""
-    grpc_use_tls: bool = False
-    h2ping: str = ""
-    """``host:port``."""
-    h2ping_use_tls: bool = False
-    alias_node: Name = ""
-    """The node whose health an alias check follows. Empty means the check's own node."""
-    alias_service: Name = ""
-    """The ID of the service that an alias check follows. Empty means only the node."""
-    is_remote: bool = False
-    """True if another host registered the check. It then may not probe loopback or link-local addresses."""
-
-
-@since(
-    shared_id=Feature.SHARED_IDS,
-    source=Feature.SHARED_IDS,
-    own_reason=Feature.ID_MAINTENANCE,
-    id_reason=Feature.ID_MAINTENANCE,
-)
-class Check(NamedTuple):
-    """One health check, of a node or of a service."""
-
-    node: NonEmptyName
-    check_id: NonEmptyName
-    """Unique on its node."""
-    name: str
-    status: str = CRITICAL
-    """``passing``, ``warning``, ``critical``, or any string that was registered through the catalog API."""
-    notes: str = ""
-    output: str = ""
-    service_id: Name = ""
-    """Empty for a node check."""
-    service_name: str = ""
-    service_tags: tuple[str, ...] = ()
-    type: str = ""
-    """A type in ``kvnode.server.core.catalog.check_kinds``, ``ttl``, ``script``, ``maintenance`` or empty."""
-    definition: CheckDefinition = CheckDefinition()
-    is_local: bool = False
-    """True if the check was registered through the agent API or by the leader. The cluster runs such a
-    check and does not expose its definition. Other checks are updated by the client that registered
-    them.
-    """
-    create_index: Signed = 0
-    modify_index: Signed = 0
-    shared_id: Name = ""
-    """The ID under which the check was registered, if another instance has registered that ID too."""
-    source: Name = ""
-    """For a check of the cluster without a service: the IP address from which it was registered."""
-    own_reason: str = ""
-    """For maintenance of the cluster's instance: the reason, if it was enabled for this instance alone."""
-    id_reason: str = ""
-    """For maintenance of the cluster's instance: the reason, if it was enabled for the service ID."""
-
-
-Record = Node | Service | Check
-
-
-@since(Feature.CATALOG_TRANSACTIONS)
-class AnyRecord(NamedTuple):
-    """A union of node, service and check. Exactly one field is set."""
-
-    node: Node | None = None
-    service: Service | None = None
-    check: Check | None = None
-
-    @classmethod
-    def of(cls, record: Record) -> AnyRecord:
-        """Wrap a node, service or check."""
-        match record:
-            case Node():
-                return cls(node=record)
-            case Service():
-                return cls(service=record)
-            case Check():
-                return cls(check=record)
-
-    @property
-    def one(self) -> Record:
-        """The field that is set."""
-        found = self.node or self.service or self.check
-        assert found is not None, "one field must be set"
-        return found
-
-
 _INDEXES_AT: Final[dict[type, int]] = {
     kind: kind._fields.index("create_index") for kind in (Node, Service, Check)
 }
@@ -264,13 +85,32 @@ _INDEXES_AT: Final[dict[type, int]] = {
 _FIELDS_AT: Final = MARK_BYTES + 1
 _NAME: Final = Service._fields.index("name")
 _STATUS: Final = Check._fields.index("status")
+_OUTPUT: Final = Check._fields.index("output")
+_SERVICE_NAME: Final = Check._fields.index("service_name")
 
 
 def with_indexes[R: Record](record: R, create_index: int, modify_index: int) -> R:
-    """Return a record with other indexes. ``_replace`` takes three times as long."""
-    kind = type(record)
-    at: int = _INDEXES_AT[kind]
-    return named(kind, (*record[:at], create_index, modify_index, *record[at + 2 :]))
+    """Return a record with other indexes."""
+    return _with_two(record, _INDEXES_AT[type(record)], create_index, modify_index)
+
+
+def with_service(check: Check, service: Service) -> Check:
+    """Return a check with copies of its service's name and tags."""
+    return _with_two(check, _SERVICE_NAME, service.name, service.tags)
+
+
+def with_result(check: Check, status: str, output: str) -> Check:
+    """Return a check with another status and output."""
+    fields: list[object] = list(check)
+    fields[_STATUS], fields[_OUTPUT] = status, output
+    return named(Check, tuple(fields))
+
+
+def _with_two[R: Record](record: R, at: int, first: object, second: object) -> R:
+    """Replace two adjacent fields. ``_replace`` takes several times as long."""
+    fields: list[object] = list(record)
+    fields[at], fields[at + 1] = first, second
+    return named(type(record), tuple(fields))
 
 
 def is_unchanged(wanted: Record, found: Record) -> bool:
@@ -281,12 +121,18 @@ def is_unchanged(wanted: Record, found: Record) -> bool:
 
 def fold(*names: str) -> bytes:
     """Lowercase the ASCII letters of the names and join them with NUL, for use in a raw key."""
-    return "\0".join(names).encode("utf-8", "surrogateescape").lower()
+    joined = "\0".join(names)
+    if joined.isascii():  # compiled code has primitives for these calls
+        return joined.lower().encode()
+    return joined.encode("utf-8", "surrogateescape").lower()
+
+
+_MEMBERSHIP_CHECKS: Final = frozenset({fold(MEMBER_CHECK), fold(UNREACHABLE_CHECK)})
 
 
 def is_membership_check(check_id: str) -> bool:
     """Whether the leader maintains this check for members. The agent API neither lists nor changes it."""
-    return fold(check_id) in (fold(MEMBER_CHECK), fold(UNREACHABLE_CHECK))
+    return fold(check_id) in _MEMBERSHIP_CHECKS
 
 
 def is_outage_marker(check: Check) -> bool:
@@ -353,7 +199,7 @@ def encode_record(raw: bytes, record: Record) -> bytes:
     Raises:
         TypeError, ValueError: A field has a type that cannot be stored.
     """
-    return marked(raw, bytes((VERSION,)) + pack(as_written(record)))
+    return marked(raw, _BODY_START, pack(as_written(record)))
 
 
 def folded_id(record: bytes) -> bytes:
@@ -372,10 +218,10 @@ def packed_status(record: bytes) -> bytes:
     return packed_items(record, _FIELDS_AT, _STATUS, 1)
 
 
-def _decode(kind: Any, record: bytes) -> Any:
+def _decode(kind: Builder, record: bytes) -> Any:
     if len(record) <= MARK_BYTES or record[MARK_BYTES] != VERSION:
         raise CorruptLog("unknown format")
-    return constructor(kind)(*unpack(record[MARK_BYTES + 1 :]))
+    return kind.build(unpack(record[_FIELDS_AT:]))
 
 
 class DecodedRows:
@@ -392,7 +238,7 @@ class DecodedRows:
         self.bytes = 0
         """Total size of the encoded records."""
 
-    def read(self, kind: Any, raw: bytes, record: bytes) -> Any:
+    def read(self, kind: Builder, raw: bytes, record: bytes) -> Any:
         """Return the decoded record, from the cache if possible.
 
         Raises:
@@ -434,6 +280,24 @@ class DecodedRows:
 _DECODED: Final = DecodedRows()
 forget_decoded: Final = _DECODED.forget
 replace_decoded: Final = _DECODED.replace
-decode_node: Final[Callable[[bytes, bytes], Node]] = partial(_DECODED.read, Node)
-decode_service: Final[Callable[[bytes, bytes], Service]] = partial(_DECODED.read, Service)
-decode_check: Final[Callable[[bytes, bytes], Check]] = partial(_DECODED.read, Check)
+_NODE: Final = builder(Node)
+_SERVICE: Final = builder(Service)
+_CHECK: Final = builder(Check)
+
+
+def decode_node(raw: bytes, record: bytes) -> Node:
+    """Decode the record of a node. Raises ``CorruptLog`` if it is corrupt."""
+    node: Node = _DECODED.read(_NODE, raw, record)
+    return node
+
+
+def decode_service(raw: bytes, record: bytes) -> Service:
+    """Decode the record of a service. Raises ``CorruptLog`` if it is corrupt."""
+    service: Service = _DECODED.read(_SERVICE, raw, record)
+    return service
+
+
+def decode_check(raw: bytes, record: bytes) -> Check:
+    """Decode the record of a check. Raises ``CorruptLog`` if it is corrupt."""
+    check: Check = _DECODED.read(_CHECK, raw, record)
+    return check

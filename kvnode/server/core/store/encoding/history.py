@@ -88,7 +88,7 @@ class Stamp(NamedTuple):
 
 def change_key(index: int, key: bytes) -> bytes:
     """Return the raw key of ``CHANGES`` for a key that changed at ``index``."""
-    return CHANGES + _ORDER.pack(index) + key
+    return CHANGES + index.to_bytes(8, "big") + key
 
 
 def change_stop(upto: int) -> bytes:

@@ -317,10 +317,11 @@ def mark_of(raw: bytes, body: bytes, tail: bytes = b"") -> bytes:
     ``tail`` continues the body, so that a large value need not be copied into it.
     """
     hasher = _EMPTY_HASH.copy()
+    length = len(raw).to_bytes(4, "little")
     if len(body) + len(tail) < _COPIED_BYTES_MAX:
-        hasher.update(b"".join((_LENGTH.pack(len(raw)), raw, body, tail)))
+        hasher.update(b"".join((length, raw, body, tail)))
     else:
-        hasher.update(_LENGTH.pack(len(raw)) + raw)
+        hasher.update(length + raw)
         hasher.update(body)
         hasher.update(tail)
     return hasher.digest()
@@ -359,6 +360,7 @@ class NumbersRecord:
     def __init__(self, numbers: str, version: int, what: str) -> None:
         """``numbers`` is a ``struct`` format, and ``what`` names the record in error messages."""
         self._body = Struct("<B" + numbers)
+        self._size: int = MARK_BYTES + self._body.size
         self._version = version
         self._what = what
 
@@ -372,7 +374,7 @@ class NumbersRecord:
         Raises:
             CorruptLog: The record has the wrong length or an unknown version.
         """
-        if len(record) != MARK_BYTES + self._body.size or record[MARK_BYTES] != self._version:
+        if len(record) != self._size or record[MARK_BYTES] != self._version:
             raise CorruptLog(f"{self._what} {raw!r} has an unknown format")
         return self._body.unpack_from(record, MARK_BYTES)[1:]
 

@@ -2,15 +2,13 @@
 
 ``int`` means an unsigned 64-bit integer, and ``str`` means a string that can be encoded as UTF-8. Any
 other range is expressed as ``Annotated`` with a predicate. ``checker`` builds the validator for a type,
-and ``constructor`` builds the function that recreates a command from a decoded log entry.
+and ``builder`` the object that recreates a command from a decoded log entry.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cache
-from itertools import starmap
-from operator import call
 from types import NoneType
-from typing import Annotated, Any, Final, TypeGuard
+from typing import Annotated, Any, Final, TypeGuard, final
 
 from kvnode.common.type_shapes import (
     Alternatives,
@@ -22,13 +20,14 @@ from kvnode.common.type_shapes import (
     field_hints,
     shape_of,
 )
-from kvnode.server.core.store.encoding.records import SESSION_ID_CHARACTERS
+from kvnode.server.core.store.encoding.records import SESSION_ID_CHARACTERS, named
 
 UINT64_MAX: Final = (1 << 64) - 1
 INT64_MAX: Final = (1 << 63) - 1
 INT64_MIN: Final = -(1 << 63)
 
 Checker = Callable[[Any], bool]
+_NOTHING: Final = object()
 
 
 def between(lowest: int, highest: int) -> Checker:
@@ -129,54 +128,71 @@ def _constrained_checker(hint: Any, predicate: Checker) -> Checker:
 
 
 def _fields_checker(kind: Any, hints: tuple[Any, ...]) -> Checker:
-    fields = tuple(map(checker, hints))
-    count = len(fields)
+    fields = [checker(hint) for hint in hints]
+    defaults = list(getattr(kind, "_field_defaults", {}).values())
+    # Most fields of most commands are their own default, which is checked only here.
+    trusted: list[object] = [_NOTHING] * (len(fields) - len(defaults))
+    for default in defaults:
+        trusted.append(default if fields[len(trusted)](default) else _NOTHING)
 
     def check(value: Any) -> bool:
-        return type(value) is kind and len(value) == count and all(map(call, fields, value))  # noqa: B912
+        if type(value) is not kind or len(value) != len(fields):
+            return False
+        items: tuple[object, ...] = value
+        for at, item in enumerate(items):  # noqa: SIM110  # compiled, a loop is faster
+            if item is not trusted[at] and not fields[at](item):
+                return False
+        return True
 
     return check
 
 
+@final
+class Builder:
+    """Builds a named tuple from decoded fields, in which nested named tuples are plain ones."""
+
+    def __init__(self, kind: Any) -> None:
+        self.kind: Final = kind
+        self._count: Final[int] = len(kind._fields)
+        self._defaults: Final[list[Any]] = list(kind._field_defaults.values())
+        converters = [_converter(hint) for hint in field_hints(kind)]
+        self._converters: Final = [(at, each) for at, each in enumerate(converters) if each]
+
+    def build(self, values: Iterable[Any]) -> Any:
+        """Newer fields may be missing. Raises ``TypeError`` if there are too few or too many."""
+        fields = list(values)
+        count, defaults = len(fields), self._defaults
+        required = self._count - len(defaults)
+        if not required <= count <= self._count:
+            raise TypeError(f"{self.kind.__name__} has {self._count} fields, but got {count}")
+        for at, convert in self._converters:
+            if at < count:
+                fields[at] = convert(fields[at])
+        if count < self._count:
+            fields += defaults[count - required :]
+        return named(self.kind, tuple(fields))
+
+
 @cache
-def constructor(hint: Any) -> Callable[..., Any]:
-    """Return a function that builds a named tuple from decoded fields. Newer fields may be missing.
-
-    This is the class itself unless it contains named tuples, which the log stores as plain tuples.
-    """
-    inner = [(at, build) for at, kind in enumerate(field_hints(hint)) if (build := _builder(kind))]
-    if not inner:
-        return hint  # type: ignore[no-any-return]
-
-    plain = inner[0][0]
-
-    def construct(*values: Any) -> Any:
-        if len(values) <= plain:
-            return hint(*values)
-        built = list(values)
-        for at, build in inner:
-            if at < len(built):
-                built[at] = build(built[at])
-        return hint(*built)
-
-    return construct
+def builder(kind: Any) -> Builder:
+    """Return the builder of a named tuple class."""
+    return Builder(kind)
 
 
-def _builder(hint: Any) -> Callable[[Any], Any] | None:
+def _converter(hint: Any) -> Callable[[Any], Any] | None:
     """Return a function that converts a decoded field to its type, or None if no conversion is needed."""
     shape = shape_of(hint)
     match shape:
         case Constrained():
-            return _builder(shape.hint)
+            return _converter(shape.hint)
         case Alternatives():
-            one = _builder(_non_none_type(shape.hints))
+            one = _converter(_non_none_type(shape.hints))
             return one and (lambda value: None if value is None else one(value))
         case Repeated() if isinstance(shape_of(shape.hint), Named):
-            each = constructor(shape.hint)
-            return lambda values: tuple(starmap(each, values))
+            each: Builder = builder(shape.hint)
+            return lambda items: tuple([each.build(item) for item in items])
         case Named():
-            construct = constructor(shape.kind)
-            return lambda values: construct(*values)
+            return builder(shape.kind).build
         case _:
             return None
 

@@ -12,7 +12,7 @@ from kvnode.errors import KvnodeError, NotLeader, NotNow, Overloaded
 from kvnode.server.core.catalog.cluster_node_guard import check_cluster_node
 from kvnode.server.core.catalog.growth import GrowthGuard
 from kvnode.server.core.raft.types import Index, NodeId
-from kvnode.server.core.store.commands.base import WRAPPERS, Command, unwrap
+from kvnode.server.core.store.commands.base import Command, unwrap
 from kvnode.server.core.store.commands.table import DECLARATIONS
 from kvnode.server.core.store.results import Result
 from kvnode.server.replication.ports import JOURNAL_CALLS_MAX, Done
@@ -33,10 +33,12 @@ from kvnode.server.replication.replica.requests.space_gate import SpaceGate
 from kvnode.server.replication.replica.requests.waves import Wave
 from kvnode.server.replication.replica.wall_clock import WallClock
 
-_CHECKED: Final = MAY_BE_NEW | {
+_GUARDED: Final = {
     kind for kind, each in DECLARATIONS.items() if each.locks or each.extents or each.registrations
 }
-"""Commands that may lock keys, change many rows, grow the catalog or require a higher feature level."""
+"""Commands that may lock keys, change many rows or grow the catalog."""
+_CHECKED: Final = MAY_BE_NEW | _GUARDED
+"""Those commands, and the ones that may require a higher feature level."""
 _CHECK_UPDATES: Final = {kind for kind, each in DECLARATIONS.items() if each.touches_checks}
 """Commands that may change a health check or restart its TTL."""
 _READS_PER_STEP: Final = 8
@@ -231,7 +233,7 @@ class Dispatcher:
 
     def _announce(self, command: Command, index: int) -> None:
         """Report an appended command if it concerns health checks. Call this for every command (RC-61)."""
-        inner = unwrap(command) if type(command) in WRAPPERS else command
+        inner = unwrap(command)
         if type(inner) in _CHECK_UPDATES:
             for listener in self._node.events.check_update_appended:
                 listener(inner, index)
@@ -258,6 +260,10 @@ class Dispatcher:
                 if error is not None:
                     pending.finish(request, None, error)
                     continue
+            if type(unwrap(command)) not in _GUARDED:
+                data.append(request.data)
+                accepted.append(request)
+                continue
             catalog_error = check_cluster_node(command, self._node.store) or self._growth.admit(
                 command, self._node.raft.log.last_index + len(accepted) + 1
             )

@@ -36,9 +36,8 @@ from typing import Final
 
 from kvnode.errors import KvnodeError, NotLeader
 from kvnode.server.core.raft.types import Index, NodeId
-from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.base import Command, extents_of
 from kvnode.server.core.store.commands.kv import KvDeleteTree
-from kvnode.server.core.store.precompute import extents_of
 from kvnode.server.replication.replica.codec import encode
 from kvnode.server.replication.replica.node import NodeContext
 from kvnode.server.replication.replica.requests.copy_space import CopySpace

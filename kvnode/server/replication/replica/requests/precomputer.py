@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 from kvnode.common.scheduling.steps import Job, Steps
 from kvnode.errors import KvnodeError, RemoteProtocolError
 from kvnode.server.core.raft.types import Index, Term
-from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.base import Command, extents_of
 from kvnode.server.core.store.commands.kv import KvDeleteTree
-from kvnode.server.core.store.precompute import PrecomputedEntry, extents_of
+from kvnode.server.core.store.precompute import PrecomputedEntry
 from kvnode.server.replication.ports import Done, Hello
 from kvnode.server.replication.replica.codec import decode_foreign
 from kvnode.server.replication.replica.methods import Audience, PeerMethod

@@ -19,11 +19,10 @@ from typing import Final
 from kvnode.common.scheduling.steps import Job, Steps
 from kvnode.errors import InvariantBroken, KvnodeError, MustStop
 from kvnode.server.core.raft.types import Entry, EntryKind, Index, Role
-from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.base import Command, extents_of
 from kvnode.server.core.store.commands.kv import KvSet
 from kvnode.server.core.store.commands.restore import RestoreDrop, RestoreFinish
 from kvnode.server.core.store.engine import Engine
-from kvnode.server.core.store.precompute import extents_of
 from kvnode.server.core.store.results import Result
 from kvnode.server.replication.replica.codec import decode, stamp_of
 from kvnode.server.replication.replica.lifecycle import Trigger

@@ -226,6 +226,7 @@ def test_service_names_are_read_again_only_for_the_changed_service(option):
     assert steps < 20
 
 
+@pytest.mark.interpreted
 @pytest.mark.parametrize("token", [None, (Authorizer([], default_allow=True), "token")])
 def test_first_read_decodes_only_the_rows_that_it_lists(token, monkeypatch):
     store = Store(MemoryEngine())

@@ -142,6 +142,7 @@ async def test_queued_list_holds_no_view() -> None:
         gc.enable()
 
 
+@pytest.mark.interpreted
 async def test_failed_list_releases_its_slot(monkeypatch: pytest.MonkeyPatch) -> None:
     store = filled()
     lists = make(list_budget_s=0.0, long_lists_max=1)

@@ -13,6 +13,7 @@ from kvnode.server.core.store.encoding.catalog import (
     is_unchanged,
     with_indexes,
 )
+from kvnode.server.core.store.encoding.validation import builder
 
 RAW = check_key("n1", "c")
 
@@ -23,7 +24,9 @@ def record(output: str, raw: bytes = RAW) -> bytes:
 
 def test_an_unchanged_record_is_decoded_once() -> None:
     rows = DecodedRows()
-    assert rows.read(Check, RAW, record("a")) is rows.read(Check, RAW, record("a"))
+    assert rows.read(builder(Check), RAW, record("a")) is rows.read(
+        builder(Check), RAW, record("a")
+    )
 
 
 def test_check_updates_do_not_grow_the_cache() -> None:
@@ -31,7 +34,7 @@ def test_check_updates_do_not_grow_the_cache() -> None:
     rows = DecodedRows()
     for number in range(1000):
         output = f"{number:04}"
-        assert rows.read(Check, RAW, record(output)).output == output
+        assert rows.read(builder(Check), RAW, record(output)).output == output
     assert rows.bytes == len(record("0000"))
     rows.forget(RAW)
     assert rows.bytes == 0
@@ -42,7 +45,7 @@ def test_cache_is_limited_in_bytes() -> None:
     rows = DecodedRows()
     for number in range(1200):
         raw = check_key("n1", str(number))
-        rows.read(Check, raw, record("x" * 4096, raw))
+        rows.read(builder(Check), raw, record("x" * 4096, raw))
         assert rows.bytes <= catalog.DECODED_BYTES_MAX
     assert rows.bytes > 0
 

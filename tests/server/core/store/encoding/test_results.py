@@ -4,7 +4,7 @@ import pytest
 
 from kvnode.errors import CorruptLog
 from kvnode.server.core.store.encoding.records import KVPair
-from kvnode.server.core.store.encoding.results import pack, packed_items, unpack
+from kvnode.server.core.store.encoding.results import pack, packed_items, packed_size, unpack
 
 
 def test_pairs_are_encoded_like_plain_tuples() -> None:
@@ -17,6 +17,14 @@ def test_pairs_are_encoded_like_plain_tuples() -> None:
     plain = tuple(map(tuple, pairs))
     assert pack(pairs) == pack(plain)
     assert unpack(pack(pairs)) == plain
+
+
+@pytest.mark.parametrize(
+    "value", ["", "é" * 200, None, False, 0, 7, -(2**70), b"", b"b" * 128, ((), ("a", (1, True)))]
+)
+def test_size_is_known_without_packing(value: object) -> None:
+    assert packed_size(value) == len(pack(value))
+    assert unpack(pack(value)) == value
 
 
 def test_items_are_cut_out_without_decoding() -> None:

@@ -2,12 +2,18 @@
 
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from kvnode.common.scheduling.steps import finish
 from kvnode.errors import DiskFailed
 from kvnode.server.config import Config
+from kvnode.server.core.catalog.growth import GrowthGuard
+from kvnode.server.core.store.commands.acl import Permitted
+from kvnode.server.core.store.commands.catalog import Register
+from kvnode.server.core.store.encoding.catalog import Check, Node, Service
+from kvnode.server.core.store.store import Store
 from kvnode.server.replication.disk.rocks import RocksEngine, memory, row_cache
 from kvnode.server.replication.disk.rocks import engine as rocks_engine
 from kvnode.server.replication.disk.rocks.row_cache import (
@@ -52,6 +58,43 @@ def test_a_key_is_read_once(engine: RocksEngine, monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(engine, "_db", database)
     assert engine.get(b"k00003") is None
     engine.close()
+
+
+def test_absent_row_is_cached_until_it_is_written(
+    engine: RocksEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(engine, "_db", database := Mock(wraps=engine._db))
+    for value in (b"absent", b"", b"v" * (VALUE_BYTES_MAX + 1)):
+        reads = database.get.call_count
+        assert (engine.get(b"dlock"), engine.get(b"dlock")) == (None, None)
+        assert database.get.call_count == reads + 1
+        engine.write([(b"dlock", value)])
+        assert engine.get(b"dlock") == value
+        engine.write([(b"dlock", None)])
+    assert engine.get(b"dlock") is None
+    finish(engine.writing([], finish(engine.stage_in_steps([(b"dlock", b"staged")]))))
+    assert engine.get(b"dlock") == b"staged"
+    engine.close()
+
+
+def test_repeated_registration_reads_nothing_from_rocksdb(
+    engine: RocksEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = Store(engine)
+    guard = GrowthGuard(store)
+
+    def register(index: int) -> None:
+        check = Check("n", "c", "c", "passing", output=str(index), service_id="s")
+        inner = Register("n", Node("", "n", "a"), Service("n", "s", "s", port=index), (check,))
+        command = Permitted(0, inner, owners=(("service", b"s"),))
+        assert guard.admit(command, index) is None
+        assert store.apply_batch([(index, command)])[0].value is True
+
+    register(1)
+    monkeypatch.setattr(engine, "_db", database := Mock(wraps=engine._db))
+    register(2)
+    assert [call[0] for call in database.method_calls] == ["write"]
+    store.close()
 
 
 @pytest.mark.parametrize("table_bytes", [0, rocks_engine.TABLE_BYTES])

@@ -239,6 +239,7 @@ def test_empty_entries_do_not_count_as_load(
     assert leader.replica.raft.log.last_index < last + 4 * (large_commands.AHEAD_MIN + 10)
 
 
+@pytest.mark.interpreted
 def test_small_tree_in_a_large_store_reserves_a_nearby_index(
     monkeypatch: pytest.MonkeyPatch, used: list[bool]
 ) -> None:

@@ -120,6 +120,7 @@ def test_nothing_is_applied_and_no_read_is_released_while_a_snapshot_is_loaded()
     assert completion.error is None
 
 
+@pytest.mark.interpreted
 def test_the_old_engine_is_closed_only_after_the_new_one_is_in_place() -> None:
     """Otherwise a stale read between the two steps would use a closed engine."""
     cluster, leader, late = behind()
@@ -204,6 +205,7 @@ def test_rejected_worker_job_ends_only_the_stream() -> None:
     cluster.until(lambda: caught_up(leader, late))
 
 
+@pytest.mark.interpreted
 def test_a_leader_whose_own_store_cannot_be_read_stops() -> None:
     """RC-71: otherwise it would send broken streams forever."""
     cluster, leader, _late = behind()
@@ -257,6 +259,7 @@ class Dumps:
         machine.replica.store = Store()  # type: ignore[assignment]
 
 
+@pytest.mark.interpreted
 @pytest.mark.parametrize("trouble", ["none", "refused", "cut", "no_space"])
 def test_a_dump_is_closed_exactly_once_however_the_stream_ends(
     steps: SnapshotSteps, trouble: str

@@ -96,6 +96,7 @@ def test_pretty_changes_only_the_layout(value: object) -> None:
     assert prettify(b"[]") == b"[]\n"
 
 
+@pytest.mark.interpreted
 async def test_store_exception_becomes_an_error_response() -> None:
     """A callback must not raise into the replica."""
     replica = ObservedReplica()
