@@ -393,10 +393,10 @@ def test_links_and_anchors_in_documents_exist() -> None:
 
 
 def test_index_links_to_every_page_of_the_manual() -> None:
-    """The decision records are listed as one folder, and kubernetes.md only points to its successor."""
+    """The decision records are listed as one folder."""
     docs = ROOT / "docs"
     internals = set(docs.glob("internals/*.md"))
-    unlisted = {*docs.glob("decisions/*.md"), docs / "kubernetes.md"}
+    unlisted = set(docs.glob("decisions/*.md"))
     for index, pages in (
         (docs / "README.md", set(docs.rglob("*.md")) - internals - unlisted),
         (docs / "internals/README.md", internals),
