@@ -209,7 +209,7 @@ $(UI_INSTALLED): $(UI_CHECKS)/package-lock.json
 check-ui: $(UI_INSTALLED) ## check the format, lint rules and types of the web UI (needs Node.js)
 	$(PRETTIER) --check $(UI_FILES)
 	$(UI_BIN)/eslint --config $(UI_CHECKS)/eslint.config.js $(UI_FILES)
-	$(UI_BIN)/tsc --allowJs --noEmit --strict --skipLibCheck --target es2022 --module preserve $(UI_FILES)
+	$(UI_BIN)/tsc --allowJs --noEmit --strict --skipLibCheck --target esnext --module preserve $(UI_FILES)
 
 format-ui: $(UI_INSTALLED) ## format the files that check-ui checks (needs Node.js)
 	$(PRETTIER) --write $(UI_FILES)

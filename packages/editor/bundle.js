@@ -47,7 +47,7 @@ async function writeLicences(path, packages) {
   await writeFile(path, parts.join(`\n${"-".repeat(80)}\n\n`));
 }
 
-for (const library of ["codemirror", "js-yaml", "jsdiff", "uplot"]) {
+for (const library of ["codemirror", "js-yaml", "jsdiff", "preact", "uplot"]) {
   const { metafile } = await build({
     entryPoints: [`${library}.js`],
     outfile: `${UI}/${library}.min.js`,

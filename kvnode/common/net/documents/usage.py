@@ -29,8 +29,8 @@ class QuotaJson(PrefixUsageJson):
     MaxBytes: int | None
 
 
-def describe_if_full(quota: QuotaJson) -> str:
-    """Describe a quota that is full or nearly so. Return an empty string for any other.
+def fullness(quota: QuotaJson) -> tuple[str, list[str]]:
+    """Return "full", "nearly full" or an empty string, and the amounts that are at their limits.
 
     A quota rejects the write that would exceed it, so its usage usually stops short of the limit. It is
     nearly full if less than a tenth is free, or if another key of the average size would not fit.
@@ -46,9 +46,14 @@ def describe_if_full(quota: QuotaJson) -> str:
         if limit - used < max(1, average, limit * _FREE_FRACTION_MIN):
             amounts.append(f"{used} of {limit} {unit}")
             is_reached = is_reached or used >= limit
-    if not amounts:
+    return ("full" if is_reached else "nearly full") if amounts else "", amounts
+
+
+def describe_if_full(quota: QuotaJson) -> str:
+    """Describe a quota that is full or nearly so. Return an empty string for any other."""
+    state, amounts = fullness(quota)
+    if not state:
         return ""
-    state = "full" if is_reached else "nearly full"
     return f"{quota['Prefix']!r} is {state} ({', '.join(amounts)}); writes that do not fit are rejected"
 
 

@@ -1,7 +1,8 @@
 """Static files of the web UI: an overview, keys, services, nodes, locks, the cluster, usage and ACLs.
 
 ``http.routes.web.ui`` serves these files under ``/ui/``, and ``ui_api`` the summaries that only the UI
-needs. The files are plain ES modules, with no framework and no build step. Each begins with its purpose.
+needs. The files are plain ES modules, with no build step. Each begins with its purpose. Preact renders
+lists and pages from their data, and ``index.html`` has the frame and the forms.
 
 ===========  ==========================================================================================
 Frame        ``app.js`` (entry point and routing), ``freshness.js``, ``page.js``, ``dom.js``,
@@ -15,7 +16,7 @@ Key list     ``keys.js``, ``previews.js``, ``search.js``, ``deleted.js``, ``fold
 Changes      ``changes.js``, ``write-rows.js``, ``writes.js``
 Undo         ``undo-plan.js`` (the rules), ``restore.js``, ``review.js``, ``review-view.js``
 Key editor   ``editor.js``, ``value.js``, ``code-editor.js``, ``encoding.js``, ``history.js``, ``diff.js``
-Libraries    ``*.min.*``: CodeMirror, js-yaml, jsdiff and uPlot
+Libraries    ``*.min.*``: CodeMirror, js-yaml, jsdiff, Preact and uPlot
 ===========  ==========================================================================================
 
 ``make check-ui`` checks the format, lint rules and JSDoc types of the files that begin with
@@ -29,7 +30,9 @@ Invariants
 - The UI loads nothing from other hosts. Its Content Security Policy has no ``unsafe-*`` source, so inline
   scripts and styles are not allowed.
 - A module that holds data registers with ``freshness.js``, which polls it, marks it as out of date, renews
-  it on Refresh, and removes it when the token or its rights change.
+  it on Refresh and after the user's own change, and removes it
+  when the token or its rights change.
+- Only ``redraw`` changes the children of an element that it has rendered, and rows have keys.
 - Stored data is inserted as text, never as markup.
 - A sensitive value and its size are displayed only after a click on Reveal. The mask is never a value.
   The total size of several keys includes sensitive ones.

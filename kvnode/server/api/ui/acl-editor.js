@@ -1,10 +1,11 @@
 // The dialog that shows, creates and changes a token, a policy, a template or a role.
 
 import { apiRequest, getJson } from "./api.js";
-import { $, changed, copyText, make, toast } from "./dom.js";
+import { $, changed, copyText, make, redraw, toast } from "./dom.js";
 import { asDuration } from "./encoding.js";
 import { keepCurrent } from "./freshness.js";
-import { may } from "./permissions.js";
+import { isGrantedTo, may } from "./permissions.js";
+import { Fragment } from "./preact.min.js";
 import { millisecondsOf } from "./timestamps.js";
 
 const FIELDS = {
@@ -32,9 +33,12 @@ export async function changeAcl(method, path, body) {
   return apiRequest(method, path, { body });
 }
 
+// The new key discards the input of the previous dialog.
+const drawChoices = (id, ...choices) => redraw($(id), make(Fragment, { key: Symbol() }, choices));
+
 async function drawLinks(name, linked) {
   const all = (await getJson(`../v1/acl/${LINKS[name]}`)).sort((a, b) => a.Name.localeCompare(b.Name));
-  $(`acl-${LINKS[name]}`).replaceChildren(...!all.length ? [make("span", { className: "quiet" }, "None exist yet.")]
+  drawChoices(`acl-${LINKS[name]}`, ...!all.length ? [make("span", { className: "quiet" }, "None exist yet.")]
     : all.map(({ ID, Name }) => make("label", { className: "check-box" },
       make("input", { type: "checkbox", name, value: ID, checked: linked.some((each) => each.ID === ID) }), Name)));
 }
@@ -47,12 +51,11 @@ const variableOf = ({ TemplateVariables }) => TemplateVariables?.name ?? "";
 async function drawTemplates(linked) {
   const all = await getJson("../v1/acl/templated-policies");
   const templates = new Set([...linked.map(({ TemplateName }) => TemplateName), ...Object.keys(all).sort((a, b) => a.includes("/") - b.includes("/") || a.localeCompare(b))]);
-  $("acl-templates").replaceChildren(...[...templates].map((template) => {
+  drawChoices("acl-templates", ...[...templates].map((template) => {
     const names = linked.filter(({ TemplateName }) => TemplateName === template).map(variableOf);
     const takesName = names.length ? names.every(Boolean) : all[template].Schema;
-    const field = make("input", takesName ? { value: names.join(", "), placeholder: "Names, separated by commas" } : { type: "checkbox", checked: names.length > 0 });
-    field.name = `template:${template}`;
-    return make("label", {}, make("span", {}, template), field);
+    const field = takesName ? { value: names.join(", "), placeholder: "Names, separated by commas" } : { type: "checkbox", checked: names.length > 0 };
+    return make("label", {}, make("span", {}, template), make("input", { ...field, name: `template:${template}` }));
   }));
 }
 
@@ -168,11 +171,19 @@ async function save(event) {
 
 const isDirty = () => $("acl-box").open && input() !== editing.input;
 
+const mayDiscard = () => !isDirty() || confirm(`Discard unsaved changes to this ${editing.kind}?`);
+
+// Whether another token may take over the dialog. Unsaved edits stay for one that may save them.
+export async function handOverAcl(token) {
+  $("acl-problem").textContent = "";
+  if (!isDirty() || await isGrantedTo(token, "acl:write:one:")) return true;
+  if (mayDiscard()) $("acl-box").close();
+  return !$("acl-box").open;
+}
+
 export function startAclEditor() {
   $("acl-form").addEventListener("submit", save);
-  $("acl-box").addEventListener("cancel", (event) => {
-    if (isDirty() && !confirm(`Discard unsaved changes to this ${editing.kind}?`)) event.preventDefault();
-  });
+  $("acl-box").addEventListener("cancel", (event) => { if (!mayDiscard()) event.preventDefault(); });
   window.addEventListener("beforeunload", (event) => { if (isDirty()) event.preventDefault(); });
   keepCurrent({ forget(isNewUser) { if ((isNewUser || !may.readAcls) && !isDirty()) $("acl-box").close(); } });
   $("secret-copy").addEventListener("click", async () => { $("secret-note").textContent = await copyText($("secret")); });

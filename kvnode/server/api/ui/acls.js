@@ -58,8 +58,8 @@ function buttonsOf(list, item) {
 }
 
 function tabs(current) {
-  return make("nav", { className: "tabs", ariaLabel: "ACL objects" }, ...[...KINDS].map(([name, { label }]) => Object.assign(
-    link(`#acls/${name}`, label), { ariaCurrent: name === current ? "page" : null })));
+  return make("nav", { className: "tabs", ariaLabel: "ACL objects" }, [...KINDS].map(([name, { label }]) => (
+    make("a", { href: `#acls/${name}`, "aria-current": name === current ? "page" : null }, label))));
 }
 
 export async function aclsView(name) {
@@ -79,6 +79,6 @@ export async function aclsView(name) {
     title,
     filter: `Filter ${current}`,
     actions: may.writeAcls ? [button(`New ${list.kind}`, () => editAcl(list.kind), "primary")] : [],
-    body: () => [tabs(current), table([...list.columns, ["", (item) => buttonsOf(list, item), "buttons"]], filtered(items, textOf), `No ${current} yet.`)],
+    body: () => [tabs(current), table([...list.columns, ["", (item) => buttonsOf(list, item), "buttons"]], filtered(items, textOf), idOf, `No ${current} yet.`)],
   };
 }

@@ -3,7 +3,7 @@
 
 import { getJson } from "./api.js";
 import { diffTable } from "./diff.js";
-import { make } from "./dom.js";
+import { Disclosure, make } from "./dom.js";
 import { describeAuthor } from "./history.js";
 import { filtered, link, message, panel } from "./page.js";
 import { dateOf } from "./timestamps.js";
@@ -54,18 +54,14 @@ function contentOf(fields) {
 /** @param {AdminChange} change */
 function itemOf({ Index, Time, Kind, Action, Name, ID, authorLabel, Old, New }) {
   const by = authorLabel ? ` by ${authorLabel}` : "";
-  const summary = make(
-    "summary",
-    {},
+  const summary = [
     make("span", { className: "tag" }, `${Action} ${Kind}`),
     make("code", {}, [Name, ID].filter((text, at) => text && !(at && ID === Name)).join(" · ")),
     make("span", { className: "quiet small" }, dateOf(Time), by),
     make("span", { className: "quiet small" }, `index ${Index}`),
-  );
-  const item = make("details", {}, summary);
-  const addDiff = () => item.append(diffTable(contentOf(Old), contentOf(New)));
-  item.addEventListener("toggle", addDiff, { once: true });
-  return item;
+  ];
+  const content = () => diffTable(contentOf(Old), contentOf(New));
+  return make(Disclosure, { key: [Index, Kind, Action, ID, Name].join(), summary, content });
 }
 
 /**
@@ -102,13 +98,13 @@ export async function adminChangesView(parameters) {
     parent: ["#changes", "Changes"],
     filter: "Filter",
     note: notes.filter(Boolean).join(" "),
-    isCostly: true, // a poll would close the open differences
+    isCostly: true, // also, rows must not move under the pointer
     body() {
       const items = filtered(changes, textOf).map(itemOf);
       return [
         make("nav", { className: "admin-groups" }, ...Object.keys(GROUPS).map(choice)),
         panel(
-          make("div", { className: "admin-changes" }, ...items),
+          make("div", { className: "admin-changes" }, items),
           items.length ? "" : message("No changes were found."),
         ),
       ];

@@ -1,20 +1,20 @@
 // Entry point of the web UI: routing, keyboard shortcuts and polling. The URL fragment selects the view, and
 // all navigation goes through `route`.
 
-import { startAclEditor } from "./acl-editor.js";
+import { handOverAcl, startAclEditor } from "./acl-editor.js";
 import { aclsView } from "./acls.js";
 import { hashOf, keyHashOf, startStale } from "./api.js";
 import { nodesView, servicesView } from "./catalog.js";
 import { changesView, loadRecent } from "./changes.js";
 import { clusterView } from "./cluster.js";
 import { startDiff } from "./diff.js";
-import { $, onChanged, preventRepeats } from "./dom.js";
+import { $ } from "./dom.js";
 import { closeKey, forgetKey, handOver, mayLeave, newKey, openKey, openedKey, renewKey, startEditor } from "./editor.js";
 import { startFolder } from "./folder.js";
 import { keepCurrent, renew } from "./freshness.js";
 import { forgetKeys, watchKeys, isFound, listedPrefix, loadKeys, markKey, revealKey, startKeys } from "./keys.js";
 import { loadOverview } from "./overview.js";
-import { clearPage, drawPage, shownPage, startPage } from "./page.js";
+import { clearPage, drawPage, drawProblem, shownPage, startPage } from "./page.js";
 import { may } from "./permissions.js";
 import { startSearch } from "./search.js";
 import { locksView } from "./sessions.js";
@@ -69,21 +69,21 @@ async function showKeys(hash) {
   revealKey();
 }
 
-async function showPage(read) {
-  const mine = readPage;
+let loads = 0; // a load supersedes all earlier loads and polls
+
+async function showPage(read, mine = loads) {
   try {
     const page = await read?.();
-    if (page && mine === readPage) drawPage(page);
+    if (page && mine === loads) drawPage(page);
   } catch (error) {
-    if (mine !== readPage) return;
+    if (mine !== loads) return;
     if (error.status !== 403 && $("page-body").firstChild) throw error;
-    clearPage($("page-title").textContent);
-    $("page-problem").textContent = error.message;
+    drawProblem(error.message);
   }
 }
 
 const loadPage = keepCurrent({
-  load: () => showPage(readPage),
+  load: () => showPage(readPage, ++loads),
   poll: (hasFailed) => showPage(readPage && shownPage().isCostly && !hasFailed ? shownPage().update : readPage),
   forget() {
     closeViewDialogs();
@@ -94,7 +94,7 @@ const loadPage = keepCurrent({
 const loadKeysView = keepCurrent({
   async load() {
     if (view !== "keys" || place !== location.hash) return;
-    await (openedKey() === null ? showKeys(place) : Promise.all([loadKeys(), renewKey()]));
+    await (openedKey() === null ? showKeys(place) : Promise.all([loadKeys(level), renewKey()]));
   },
   forget() {
     forgetKey();
@@ -147,20 +147,22 @@ async function route() {
   await loadPage();
 }
 
-// Updates the URL and the key list after a save or a delete, without reloading the editor.
+// Updates the URL and all data after a save or a delete.
 function placed(key) {
+  const isNew = key !== null && parseKey(place).making;
   history.replaceState(null, "", key === null ? hashOf(level) : keyHashOf(key));
   place = location.hash;
-  if (key !== null && !isFound(key)) level = key.slice(0, key.lastIndexOf("/") + 1);
+  if (isNew) level = key.slice(0, key.lastIndexOf("/") + 1);
   $("up").href = hashOf(level);
   markKey(key);
-  loadKeys(level);
+  renew();
 }
 
 const create = () => { if ($("create").checkVisibility()) location.hash = hashOf(level) + "?new"; };
 
-function showFolder(prefix) {
-  location.hash = hashOf(prefix);
+// Earlier values may have been erased, so Ctrl+Z must not bring them back.
+function refresh() {
+  $("value").clearUndo();
   renew();
 }
 
@@ -183,7 +185,7 @@ function onKey(event) {
   }
   if (event.key === "ArrowDown" || event.key === "ArrowUp") moveInList(event, event.key === "ArrowDown" ? 1 : -1);
   if (event.target.closest("input, code-editor") || event.ctrlKey || event.metaKey || event.altKey) return;
-  const action = { n: create, r: renew, e: () => $("value").focus(), "/": () => $(view === "keys" ? "filter" : "page-filter").focus() }[event.key];
+  const action = { n: create, r: refresh, e: () => $("value").focus(), "/": () => $(view === "keys" ? "filter" : "page-filter").focus() }[event.key];
   if (action) {
     event.preventDefault();
     action();
@@ -201,7 +203,7 @@ function reloadView() {
   }
 }
 
-$("refresh").addEventListener("click", renew);
+$("refresh").addEventListener("click", refresh);
 $("create").addEventListener("click", create);
 $("skip").addEventListener("click", focusMain);
 for (const close of document.querySelectorAll("[data-close]")) close.addEventListener("click", () => cancel(close.closest("dialog")));
@@ -209,9 +211,8 @@ window.addEventListener("hashchange", route);
 window.addEventListener("keydown", onKey);
 
 $("first-command").textContent = `curl -X PUT -d hello ${new URL("../kv/greeting", location)}`;
-onChanged(renew);
-preventRepeats();
-startSignIn(reloadView, mayLeave, handOver);
+window.addEventListener("kvnode-changed", renew);
+startSignIn(reloadView, mayLeave, async (token) => await handOver(token) && handOverAcl(token));
 startStale(renew, () => { loadKeysView(); loadPage(); });
 startPage();
 startAclEditor();
@@ -219,7 +220,7 @@ startKeys();
 startSearch();
 startUndo();
 startDiff();
-startFolder(listedPrefix, showFolder);
+startFolder(listedPrefix);
 startEditor(placed);
 
 await resumeSignIn();

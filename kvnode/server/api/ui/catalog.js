@@ -6,7 +6,7 @@ import { badge, code, filtered, link, message, pairs, panel, quiet, table, tags 
 import { may } from "./permissions.js";
 import { timeOf } from "./timestamps.js";
 
-const STATUSES = ["critical", "warning", "passing"];
+const STATUSES = ["critical", "warning", "maintenance", "passing"];
 
 export const serviceHash = (name) => `#services/${encodeURIComponent(name)}`;
 export const nodeHash = (name) => `#nodes/${encodeURIComponent(name)}`;
@@ -15,32 +15,28 @@ export const nodeHash = (name) => `#nodes/${encodeURIComponent(name)}`;
 export const isMachine = ({ Name }) => Name !== "_cluster";
 
 // `counts` has the number of instances for each status.
-export const total = (counts) => counts.critical + counts.warning + counts.passing;
-export const isDown = (counts) => counts.critical > 0 && counts.critical === total(counts);
+export const total = (counts) => STATUSES.reduce((sum, status) => sum + counts[status], 0);
 const worstIn = (counts) => STATUSES.find((status) => counts[status]) ?? "";
-const severity = (counts) => (counts.critical ? 1 + counts.critical / total(counts) : counts.warning ? 1 : 0);
+export const stateOf = (counts) => (counts.critical && !counts.warning && !counts.passing ? "down"
+  : counts.critical || counts.warning ? "degraded" : counts.maintenance ? "in maintenance" : "");
+const severity = (counts) => (counts.critical ? 2 + counts.critical / (total(counts) - counts.maintenance) : counts.warning ? 2 : Math.sign(counts.maintenance));
 
 export const failingFirst = (services) => services.toSorted((a, b) => severity(b.Instances) - severity(a.Instances) || a.Name.localeCompare(b.Name));
 
 export function healthText(counts) {
   const worst = worstIn(counts);
-  return worst ? `${counts[worst].toLocaleString()} of ${total(counts).toLocaleString()} ${worst}` : "instances hidden";
+  return worst ? `${counts[worst].toLocaleString()} of ${total(counts).toLocaleString()} ${worst === "maintenance" ? "in " : ""}${worst}` : "instances hidden";
 }
 
 const healthBadge = (counts) => badge(worstIn(counts), healthText(counts));
 
-function healthBar(counts) {
-  const parts = STATUSES.toReversed().filter((status) => counts[status]).map((status) => {
-    const part = make("i", { className: status, title: `${counts[status]} ${status}` });
-    part.style.flexGrow = counts[status];
-    return part;
-  });
-  return make("span", { className: "meter" }, ...parts);
-}
+const healthBar = (counts) => make("span", { className: "meter" }, STATUSES.toReversed().filter((status) => counts[status]).map(
+  (status) => make("i", { className: status, title: `${counts[status]} ${status}`, style: { flexGrow: counts[status] } })));
 
-// A check can be registered with any status. An unknown one counts as critical.
-const levelOf = ({ Status }) => (STATUSES.includes(Status) ? Status : "critical");
-const statusOf = (checks) => STATUSES.find((status) => checks.some((check) => levelOf(check) === status)) ?? "passing";
+// A check can be registered with any status. An unknown one counts as critical. Maintenance is a critical check too,
+// and explains the failures of the others.
+const levelOf = ({ Status, Type }) => (Status === "passing" || Status === "warning" ? Status : Type === "maintenance" ? Type : "critical");
+const statusOf = (checks) => ["maintenance", ...STATUSES].find((status) => checks.some((check) => levelOf(check) === status)) ?? "passing";
 const byStatus = (status) => (a, b) => STATUSES.indexOf(status(a)) - STATUSES.indexOf(status(b));
 
 export function catalogNote() {
@@ -67,7 +63,7 @@ async function serviceList() {
     badge: quiet(services.length.toLocaleString()),
     filter: "Filter by name, tag or health",
     note: catalogNote(),
-    body: () => [table(SERVICE_COLUMNS, filtered(services, textOf), absent("No services are registered."))],
+    body: () => [table(SERVICE_COLUMNS, filtered(services, textOf), "Name", absent("No services are registered."))],
   };
 }
 
@@ -86,7 +82,7 @@ async function nodeList() {
     badge: quiet(nodes.filter(isMachine).length.toLocaleString()),
     filter: "Filter by name, address or health",
     note: catalogNote(),
-    body: () => [table(columns, filtered(nodes, textOf), absent("No nodes are registered."))],
+    body: () => [table(columns, filtered(nodes, textOf), "Name", absent("No nodes are registered."))],
   };
 }
 
@@ -94,7 +90,7 @@ async function nodeList() {
 
 function checkRow(check) {
   const output = [check.Notes, check.Output].map((text) => text.trim()).filter(Boolean).join("\n");
-  return make("li", {},
+  return make("li", { key: check.CheckID },
     make("span", { className: `dot ${levelOf(check)}`, role: "img", ariaLabel: check.Status, title: check.Status }),
     make("span", {}, check.Name || check.CheckID, " ", timeOf(check.ModifyIndex, "changed")),
     output ? make("pre", { className: levelOf(check) }, output) : "");
@@ -120,7 +116,7 @@ function instanceTable(instances, related, checksOf, empty) {
     ["Address", (each) => code(endpointOf(each))],
     ["Tags and metadata", (each) => tags(labelsOf(each))],
     ["Checks", (each) => checkList(checksOf(each)), "wide"],
-  ], filtered(instances, textOf).sort(byStatus(statusOfInstance)), empty);
+  ], filtered(instances, textOf).sort(byStatus(statusOfInstance)), ({ Node, Service }) => `${Node.Node}/${Service.ID}`, empty);
 }
 
 async function servicePage(name) {
@@ -157,7 +153,7 @@ async function nodePage(name) {
     body: () => [
       table([
         ["Address", () => code(Node.Address)], ["Metadata", () => tags(pairs(Node.Meta))], ["Node checks", () => checkList(own), "wide"],
-      ], [Node]),
+      ], [Node], "Node"),
       make("h2", {}, counted(instances.length, "service instance")),
       instanceTable(instances, service, ({ Service }) => checksOf.get(Service.ID) ?? [], absent("No services are registered on this node.")),
     ],

@@ -3,10 +3,10 @@
 
 import { ADMIN_HASH, adminChangesView } from "./admin-changes.js";
 import { hashOf, keyHashOf } from "./api.js";
-import { $, button, element, make, redraw, toast } from "./dom.js";
+import { $, button, counted, element, make, redraw, toast } from "./dom.js";
 import { keepCurrent } from "./freshness.js";
 import { accessorOf } from "./history.js";
-import { drawPage, filtered, link, table } from "./page.js";
+import { drawPage, filtered, filterText, link, shownPage, table } from "./page.js";
 import { ago, dateOf } from "./timestamps.js";
 import {
   actionOf,
@@ -134,17 +134,25 @@ function writesTable(prefix, filters, writes) {
   const rows = filtered(writes, textOf);
   const edits = rows.filter((write) => filters.fold === "false" || !isRoutine(write));
   const routine = rows.filter((write) => !edits.includes(write));
-  const list = table(columns, [...edits, ...routine], empty);
-  if (edits.length && routine.length) {
-    const heading = make(
-      "th",
-      { colSpan: columns.length },
-      "Locks, expiries and repetitive writes",
-    );
-    const group = make("tr", { className: "group" }, heading);
-    list.querySelectorAll("tbody tr")[edits.length].before(group);
-  }
-  return list;
+  /** @param {Write} write */
+  const headingOf = (write) =>
+    edits.length && write === routine[0] ? "Locks, expiries and repetitive writes" : "";
+  return table(columns, [...edits, ...routine], "Index", empty, headingOf);
+}
+
+/**
+ * States what the page's filter cannot find.
+ * @param {Write[]} writes
+ * @param {string | null} next
+ */
+function describeFilter(writes, next) {
+  const isCut = writes.some(({ Keys, Names, Folded }) => Folded || Keys > Names.length);
+  if (!next && !isCut && writes.length < SHOWN_WRITES_MAX) return "";
+  return (
+    `The filter searches only the names listed in ${counted(writes.length, "change")}, from ` +
+    `index ${writes.at(-1)?.Index} to ${writes[0]?.Index}. To search the whole history, type a ` +
+    "key prefix and press Enter, or use the Author field."
+  );
 }
 
 /**
@@ -158,7 +166,20 @@ export async function changesView(prefix, parameters) {
   if (isAdmin) return adminChangesView(parameters);
   const { until = "", author = "", kind = "", fold = "" } = Object.fromEntries(parameters);
   const filters = { until, author, kind, fold };
-  drawFilters(prefix, filters);
+  const frame = {
+    title: prefix || "Changes",
+    parent: prefix && ["#changes", "Changes"],
+    filter: "Filter, or press Enter for a key prefix",
+    /** @param {string} typed */
+    onEnter(typed) {
+      location.hash = changesHash(typed, filters);
+    },
+  };
+  // The fields must outlast a failed read, and their text a refresh.
+  if (!shownPage().onEnter) {
+    drawFilters(prefix, filters);
+    drawPage({ ...frame, body: () => [] });
+  }
   const place = location.hash;
   const query = { ...filters, fold: fold !== "false", limit: PAGE_WRITES };
   let log = await readWithAuthors(prefix, query);
@@ -182,18 +203,13 @@ export async function changesView(prefix, parameters) {
     }
   };
   return {
-    title: prefix || "Changes",
-    parent: prefix && ["#changes", "Changes"],
+    ...frame,
     actions: [link(ADMIN_HASH, "ACLs, quotas and maintenance")],
-    filter: "Filter, or press Enter for a key prefix",
-    /** @param {string} typed */
-    onEnter(typed) {
-      location.hash = changesHash(typed, filters);
-    },
     note: log.IsFiltered ? FILTERED : "",
     isCostly: true, // also, rows must not move under the pointer
     body: () => [
       make("p", { className: "quiet" }, describeReach(log)),
+      filterText() && make("p", { className: "callout" }, describeFilter(writes, next)),
       writesTable(prefix, filters, writes),
       next ? button("Show older", showOlder) : "",
     ],
@@ -216,7 +232,7 @@ keepCurrent({
   forget() {
     recent = null;
     $("recent").hidden = true;
-    $("recent-writes").replaceChildren();
+    redraw($("recent-writes"));
   },
 });
 

@@ -17,16 +17,18 @@ export class Chart {
   #format;
   #floor;
   #colours;
-  #scope = make("span", { className: "quiet" });
-  #legend = make("span", { className: "legend" });
-  #canvas = make("div", { className: "canvas", ariaHidden: "true" });
+  #title;
+  #scope = "";
+  #figure = Object.assign(document.createElement("figure"), { className: "panel chart" });
+  #canvas; // uPlot owns its children
 
   // `format` turns a value into text. The vertical axis reaches at least `floor`. `colours` maps series names
   // to CSS variables.
   constructor(parent, title, format, floor, colours = {}) {
-    [this.#format, this.#floor, this.#colours] = [format, floor, colours];
-    parent.append(make("figure", { className: "panel chart" },
-      make("figcaption", {}, make("h2", {}, title), this.#scope), this.#canvas, this.#legend));
+    [this.#title, this.#format, this.#floor, this.#colours] = [title, format, floor, colours];
+    parent.append(this.#figure);
+    this.#drawFrame();
+    this.#canvas = this.#figure.querySelector(".canvas");
     new ResizeObserver(() => requestAnimationFrame(() => this.#draw())).observe(this.#canvas);
     matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => this.#plot?.redraw());
   }
@@ -34,7 +36,8 @@ export class Chart {
   // Replaces the samples, which are [Unix time, values by series name]. `scope` states what was measured.
   show(samples, scope) {
     this.#samples = samples.map(([time, values]) => [time, new Map(Object.entries(values))]);
-    this.#scope.textContent = scope;
+    this.#scope = scope;
+    this.#drawFrame();
     this.#draw();
   }
 
@@ -42,13 +45,12 @@ export class Chart {
     return this.#colours[this.#names[at]] ?? `--series-${at % COLOURS}`;
   }
 
-  #drawLegend() {
+  #drawFrame() {
     const [, values] = this.#samples[this.#plot?.cursor.idx] ?? this.#samples.at(-1) ?? [0, new Map()];
-    redraw(this.#legend, ...this.#names.map((name, at) => {
-      const [swatch, value] = [make("i"), values.get(name) ?? null];
-      swatch.style.background = `var(${this.#colourOf(at)})`;
-      return make("span", {}, swatch, `${name} `, make("b", {}, value === null ? "–" : this.#format(value)));
-    }));
+    const entry = (name, at) => make("span", { key: name }, make("i", { style: { background: `var(${this.#colourOf(at)})` } }),
+      `${name} `, make("b", {}, (values.get(name) ?? null) === null ? "–" : this.#format(values.get(name))));
+    redraw(this.#figure, make("figcaption", {}, make("h2", {}, this.#title), make("span", { className: "quiet" }, this.#scope)),
+      make("div", { className: "canvas", ariaHidden: "true" }), make("span", { className: "legend" }, this.#names.map(entry)));
   }
 
   #options(width) {
@@ -60,7 +62,7 @@ export class Chart {
       padding: [8, 24, 0, 0],
       legend: { show: false },
       cursor: { y: false, drag: { x: false, y: false } },
-      hooks: { setCursor: [() => this.#drawLegend()] },
+      hooks: { setCursor: [() => this.#drawFrame()] },
       scales: {
         x: { range: ({ data: [times] }) => [Math.min(times[0], times.at(-1) - SPAN_MIN_S), times.at(-1)] },
         y: { range: (_plot, _min, max) => [0, Math.max(this.#floor, (max ?? 0) * 1.15)] },
@@ -91,6 +93,6 @@ export class Chart {
       this.#names = names;
       this.#plot = names.length ? new uPlot(this.#options(width), data, this.#canvas) : null;
     }
-    this.#drawLegend();
+    this.#drawFrame();
   }
 }

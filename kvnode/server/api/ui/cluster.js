@@ -9,6 +9,7 @@ import { may } from "./permissions.js";
 const SNAPSHOT_TIMEOUT_MS = 600_000; // the node builds the archive before it responds
 const LEVELS = { leader: "accent", follower: "passing", "read-replica": "passing", unreachable: "critical" };
 
+export const memberId = ({ node_id: id, address }) => id || address;
 export const roleBadge = ({ role }) => badge(`role ${LEVELS[role] ?? "warning"}`, role);
 export const numberColumn = (heading, field) => [heading, (member) => (member.reachable ? member[field].toLocaleString() : ""), "number"];
 
@@ -63,6 +64,6 @@ export async function clusterView() {
   ];
   return {
     ...frame,
-    body: () => [make("div", { className: "tiles" }, ...clusterTiles(cluster), dataTile(cluster)), table(columns, cluster.members, "No members.")],
+    body: () => [make("div", { className: "tiles" }, ...clusterTiles(cluster), dataTile(cluster)), table(columns, cluster.members, memberId, "No members.")],
   };
 }

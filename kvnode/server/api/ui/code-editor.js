@@ -8,6 +8,8 @@ import {
 } from "./codemirror.min.js";
 import { $ } from "./dom.js";
 
+const MERGED_KEYS_MAX = 1_000_000; // more would freeze the page
+const YAML_LIMIT = /exceeded max|abnormal merge/; // js-yaml's errors for valid text that is too complex
 const CHECK_MS = 250;
 const PARSE_MS = 200; // time limit for locating a syntax error
 
@@ -71,6 +73,19 @@ const MODES = {
   "": [keymap.of([{ key: "Enter", run: insertNewline, shift: insertNewline }])],
 };
 
+// Chromium joins lines with inline styles, which violate the Content Security Policy. So CodeMirror joins them first.
+function replaceLines(view, text) {
+  const { doc, selection: { main }, readOnly } = view.state;
+  if (readOnly || doc.lineAt(main.from).to >= main.to) return false;
+  view.dispatch(view.state.replaceSelection(text), { userEvent: "input.type", scrollIntoView: true });
+  return true;
+}
+
+const JOIN_LINES = EditorView.domEventHandlers({
+  beforeinput: ({ inputType, data }, view) => inputType === "insertText" && replaceLines(view, data?.replace(/\r\n?/g, "\n") ?? "\n"),
+  compositionstart: (_event, view) => void replaceLines(view, ""),
+});
+
 class CodeEditor extends HTMLElement {
   #language = "";
   #mode = new Compartment();
@@ -103,7 +118,7 @@ class CodeEditor extends HTMLElement {
         this.#history.of(history()), highlightSpecialChars(), bracketMatching(), search({ top: true }), mistake,
         // Tab is deliberately unbound, so it moves the focus to the next field.
         keymap.of([...defaultKeymap, ...historyKeymap, ...searchKeymap]),
-        syntaxHighlighting(COLOURS), THEME,
+        syntaxHighlighting(COLOURS), THEME, JOIN_LINES,
         EditorView.contentAttributes.of({ "aria-label": "Value" }),
         EditorView.updateListener.of(({ docChanged, transactions }) => {
           const isTyped = transactions.some((transaction) => transaction.annotation(Transaction.userEvent));
@@ -196,16 +211,18 @@ async function readYaml(text) {
     mapTag, yaml.binaryTag, yaml.mergeTag, yaml.omapTag, yaml.pairsTag, yaml.setTag, yaml.timestampTag,
     [yaml.strTag, yaml.seqTag, mapTag].map((tag) => ({ ...tag, tagName: "!", matchByTagPrefix: true })),
   );
-  yaml.loadAll(text, { schema });
+  yaml.loadAll(text, { schema, maxTotalMergeKeys: MERGED_KEYS_MAX });
 }
 
-// Returns null for valid text. Otherwise returns the error's `reason` and its offset `at` (null if unknown).
+// Returns null for valid text. Otherwise returns the error's `reason` and its offset `at` (null if unknown), or
+// `isUnchecked`.
 async function problemIn(text, language) {
   try {
     if (language === "json") JSON.parse(text);
     else await readYaml(text);
     return null;
   } catch (error) {
+    if (YAML_LIMIT.test(error.reason)) return { isUnchecked: true, at: null };
     if (error.mark) return { reason: error.reason, at: error.mark.position };
     const at = language === "json" ? $("value").findSyntaxError() : null;
     // Strip the excerpt or position that each browser appends in its own format.
@@ -217,7 +234,7 @@ async function problemIn(text, language) {
 export async function describeBreakage(key, before, after) {
   const language = before.bytes || !before.text.trim() ? "" : languageOf(key, before.text);
   const problem = language && (after.bytes ? { reason: "it is binary" } : await problemIn(after.text, language));
-  if (!problem || await problemIn(before.text, language)) return "";
+  if (!problem || problem.isUnchecked || await problemIn(before.text, language)) return "";
   return `The stored value is valid ${language.toUpperCase()}, but the new one is not: ${problem.reason}.`;
 }
 
@@ -226,8 +243,9 @@ async function check(text, language) {
   const problem = await problemIn(text, language);
   if (text !== $("value").value) return; // the text has changed since
   const place = problem && problem.at !== null ? `line ${$("value").markSyntaxError(problem.at)}: ` : "";
-  $("check").className = problem ? "check bad" : "check good";
-  $("check").textContent = problem ? `Invalid ${language.toUpperCase()}: ${place}${problem.reason}` : `Valid ${language.toUpperCase()}`;
+  $("check").className = problem?.isUnchecked ? "check quiet" : problem ? "check bad" : "check good";
+  $("check").textContent = problem?.isUnchecked ? "Too complex to validate"
+    : problem ? `Invalid ${language.toUpperCase()}: ${place}${problem.reason}` : `Valid ${language.toUpperCase()}`;
 }
 
 // Highlights and validates the editor's text. An empty `language` means plain text.

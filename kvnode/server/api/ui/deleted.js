@@ -37,9 +37,10 @@ export class DeletedKeys {
     this.#onWritten = onWritten;
   }
 
-  async load() {
-    this.draw();
-    const timer = setInterval(() => this.draw(), REDRAW_MS);
+  /** @param {boolean} isReload Whether the earlier list stays until this one is complete. */
+  async load(isReload) {
+    if (!isReload) this.draw();
+    const timer = setInterval(() => isReload || this.draw(), REDRAW_MS);
     try {
       const query = { limit: WRITES_MAX, kind: ["delete", ...AUTOMATIC].join(), fold: true };
       const log = await readWithAuthors(this.#prefix, query, this.#signal);

@@ -1,6 +1,6 @@
 // Compares two values side by side, and shows the dialog that does so for the revisions of a key.
 
-import { $, make } from "./dom.js";
+import { $, make, redraw } from "./dom.js";
 import { asBytes, sameBytes } from "./encoding.js";
 import { diffArrays, diffWordsWithSpace } from "./jsdiff.min.js";
 
@@ -80,14 +80,14 @@ export function diffTable(before, after, isMasked = false) {
   const facts = [only.flags === "0" ? "" : `Flags: ${only.flags}.`, only.ttl ? `TTL: ${only.ttl}.` : ""];
   const { rows, note } = compare(before, after, before && after ? notesOn(before, after) : facts, isMasked);
   const columns = make("colgroup", {}, ...Array.from({ length: 4 }, () => make("col")));
-  return make("div", {}, make("div", { className: "diff", tabIndex: 0 }, make("table", {}, columns, make("tbody", {}, ...rows))), make("p", { className: "small" }, note));
+  return make("div", {}, make("div", { className: "diff", tabIndex: 0 }, make("table", {}, columns, make("tbody", {}, rows))), make("p", { className: "small" }, note));
 }
 
 function draw() {
   const [before, after] = ["diff-from", "diff-to"].map((id) => revisions[$(id).value]);
   const { rows, note } = before.isPurged || after.isPurged ? { rows: [], note: "One of these values was erased from the history." }
     : compare(before.content, after.content, notesOn(before.content, after.content), areRevisionsMasked);
-  $("diff").replaceChildren(...rows);
+  redraw($("diff"), rows);
   $("diff-note").textContent = note;
 }
 
@@ -96,11 +96,19 @@ export function showDiff(key, history, at, labelOf, isMasked) {
   [revisions, areRevisionsMasked] = [history, isMasked];
   $("diff-title").textContent = key;
   for (const [id, selected] of [["diff-from", at + 1], ["diff-to", at]]) {
-    $(id).replaceChildren(...history.map((revision, value) => make("option", { value }, labelOf(revision))));
+    redraw($(id), history.map((revision, value) => make("option", { value }, labelOf(revision))));
     $(id).value = selected;
   }
   draw();
   $("diff-box").showModal();
+}
+
+// Removes the values from the open dialog that a newer list of the key's revisions shows as erased.
+export function hideErased(newer) {
+  const erased = (old) => newer.find(({ index, isPurged }) => isPurged && index === old.index) ?? old;
+  if (!$("diff-box").open || revisions.every((old) => old.isPurged || erased(old) === old)) return;
+  revisions = revisions.map(erased);
+  draw();
 }
 
 export const startDiff = () => $("diff-box").addEventListener("change", draw);

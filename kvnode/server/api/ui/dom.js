@@ -1,7 +1,10 @@
-// DOM helpers and toast notifications.
+// @ts-check
+// Rendering with Preact, DOM helpers and toast notifications.
+
+import { h, render, useState } from "./preact.min.js";
 
 /** @type {(id: string) => HTMLElement} */
-export const $ = (id) => document.getElementById(id);
+export const $ = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
 
 /**
  * Like `$`, but checks the element's class, so that its properties are typed.
@@ -17,107 +20,135 @@ export function element(id, type) {
 }
 
 /**
- * @template {keyof HTMLElementTagNameMap} Tag
- * @param {Tag} tag
- * @param {Partial<HTMLElementTagNameMap[Tag]>} properties
- * @param {...(Node | string)} children
- * @returns {HTMLElementTagNameMap[Tag]}
+ * Describes an element or a component for `redraw`. Strings become text, never markup. Give each
+ * item of a list a `key`, so that its focus, selection and state stay with its data.
+ * @type {(type: string | Function, properties?: object, ...children: unknown[]) => object}
  */
-export const make = (tag, properties = {}, ...children) => {
-  const element = Object.assign(document.createElement(tag), properties);
-  element.append(...children);
-  return element;
-};
+export const make = h;
 
-// `label` is the accessible name, which lets screen reader users distinguish buttons with the same text.
-export const button = (text, act, className = "", label = text) => make(
-  "button", { type: "button", textContent: text, className, ariaLabel: label, onclick: act });
+/**
+ * Updates the children of an element. Nothing else may change them.
+ * @type {(element: Element, ...children: unknown[]) => void}
+ */
+export const redraw = (element, ...children) => render(children, element);
 
-// Ignores the second click of a double click, and a held Enter key. By then, the button may stand for another action.
-export function preventRepeats() {
-  const ignore = (event) => { event.preventDefault(); event.stopPropagation(); };
-  window.addEventListener("click", (event) => { if (event.detail > 1 && event.target.closest("button, .button")) ignore(event); }, true);
-  window.addEventListener("keydown", (event) => {
-    if (event.repeat && event.key === "Enter" && event.target.closest("button, .button, input")) ignore(event);
-  }, true);
+/**
+ * A `details` element that calls `content` only while it is open.
+ * @param {{ summary: unknown, content: () => unknown, startsOpen?: boolean }} properties
+ */
+export function Disclosure({ summary, content, startsOpen = false }) {
+  const [open, setOpen] = useState(startsOpen);
+  const onToggle = (/** @type {ToggleEvent} */ { newState }) => setOpen(newState === "open");
+  return make("details", { open, onToggle }, make("summary", {}, summary), open && content());
 }
 
-const placeIn = (element) => element.href ?? element.getAttribute("aria-label");
+/**
+ * `label` is the accessible name, which distinguishes buttons with the same text.
+ * @type {(text: string, act: Function, className?: string, label?: string, more?: {}) => object}
+ */
+export const button = (text, act, className = "", label = text, more = {}) =>
+  make("button", { type: "button", className, ariaLabel: label, onClick: act, ...more }, text);
 
-const isAlike = (a, b) => a.nodeName === b.nodeName && a.nodeValue === b.nodeValue
-  && a.attributes?.length === b.attributes?.length
-  && [...a.attributes ?? []].every(({ name, value }) => b.getAttribute(name) === value);
-
-// Makes the children of `element` equal to those of `fresh`, and keeps the nodes that have not changed.
-function patch(element, fresh) {
-  const [before, after] = [[...element.childNodes], [...fresh.childNodes]];
-  for (const extra of before.slice(after.length)) extra.remove();
-  after.forEach((node, at) => {
-    if (!before[at]) element.append(node);
-    else if (!isAlike(before[at], node)) before[at].replaceWith(node);
-    else if (node.nodeType === Node.ELEMENT_NODE) {
-      before[at].onclick = node.onclick; // an equal button may now stand for another object
-      patch(before[at], node);
-    }
-  });
+/** @param {Event} event */
+function ignore(event) {
+  event.preventDefault();
+  event.stopPropagation();
 }
 
-// Updates an element's children without disturbing the keyboard focus, a selection or a click in progress.
-export function redraw(element, ...children) {
-  const focused = element.contains(document.activeElement) && placeIn(document.activeElement);
-  patch(element, make("div", {}, ...children));
-  if (focused && !element.contains(document.activeElement)) {
-    [...element.querySelectorAll("a, button")].find((other) => placeIn(other) === focused)?.focus();
+/**
+ * Ignores the second click of a double click, and a held Enter key: by then, the button may stand
+ * for another action. Enter above a form's empty main text moves there, instead of saving it.
+ * @param {Event & { detail?: number, key?: string, repeat?: boolean }} event
+ */
+function preventAccident(event) {
+  const { detail = 0, key, repeat, target } = event;
+  if (!(target instanceof Element)) return;
+  if (detail > 1 && target.closest("button, .button")) ignore(event);
+  if (key !== "Enter") return;
+  if (repeat && target.closest("button, .button, input")) ignore(event);
+  if (!(target instanceof HTMLInputElement)) return;
+  /** @type {HTMLTextAreaElement | null | undefined} */
+  const text = target.form?.querySelector("textarea:enabled, code-editor");
+  if (
+    text?.value === "" &&
+    target.compareDocumentPosition(text) & Node.DOCUMENT_POSITION_FOLLOWING
+  ) {
+    ignore(event);
+    text.focus();
   }
 }
+for (const type of ["click", "keydown"]) window.addEventListener(type, preventAccident, true);
 
-export const counted = (number, thing) => `${number.toLocaleString()} ${thing}${number === 1 ? "" : "s"}`;
+/** @type {(number: number, thing: string) => string} */
+export const counted = (number, thing) =>
+  `${number.toLocaleString()} ${thing}${number === 1 ? "" : "s"}`;
 
+/** @param {number} bytes */
 export function sizeOf(bytes) {
   if (bytes < 1024) return `${bytes} B`;
-  return bytes < 1024 ** 2 ? `${(bytes / 1024).toFixed(1)} KiB` : `${(bytes / 1024 ** 2).toFixed(1)} MiB`;
+  return bytes < 1024 ** 2
+    ? `${(bytes / 1024).toFixed(1)} KiB`
+    : `${(bytes / 1024 ** 2).toFixed(1)} MiB`;
 }
 
-let timer;
+let timer = 0;
 
+/** @param {string} text */
 export function toast(text, bad = false) {
   const element = $("toast");
   element.textContent = text;
   element.className = bad ? "bad" : "";
   element.hidden = false;
   clearTimeout(timer);
-  timer = setTimeout(() => { element.hidden = true; }, bad ? 8000 : 2500);
+  timer = setTimeout(
+    () => {
+      element.hidden = true;
+    },
+    Math.max(bad ? 8000 : 2500, text.length * 80),
+  );
 }
 
-// `changed` reports that the user has changed data, so that the listener can reload the view.
+/** Reports that the user has changed data, which reloads everything on the screen. */
 export const changed = () => window.dispatchEvent(new Event("kvnode-changed"));
-export const onChanged = (listener) => window.addEventListener("kvnode-changed", listener);
 
-// Runs `request` after a confirmation, and reports its outcome. `done` is a message, or builds one from the result.
+/**
+ * Runs `request` after a confirmation, and reports `done` or else the message that it returns.
+ * @type {(question: string, request: () => Promise<unknown>, done?: string) => Promise<void>}
+ */
 export async function perform(question, request, done) {
   if (!confirm(question)) return;
   try {
     const result = await request();
-    toast(typeof done === "function" ? done(result) : done);
+    toast(done ?? String(result));
   } catch (error) {
-    toast(error.message, true);
+    toast(/** @type {Error} */ (error).message, true);
   }
   changed();
 }
 
-// Copies the value of a field to the clipboard, and returns a message for the user.
+/**
+ * Copies the value of a field to the clipboard, and returns a message for the user.
+ * @param {HTMLInputElement} field
+ */
 export async function copyText(field) {
   try {
     await navigator.clipboard.writeText(field.value);
-  } catch { // the Clipboard API requires HTTPS, so fall back to execCommand
+  } catch {
+    // the Clipboard API requires HTTPS
     field.select();
-    if (!document.execCommand("copy")) return "This browser allows copying only over HTTPS. The text is selected; press Ctrl+C to copy it.";
+    if (!document.execCommand("copy")) {
+      return "Copying requires HTTPS in this browser. The text is selected; press Ctrl+C.";
+    }
   }
   return "Copied.";
 }
 
+/** @type {(blob: Blob, name: string) => void} */
 export function saveFile(blob, name) {
-  const link = make("a", { href: URL.createObjectURL(blob), download: name });
+  const link = Object.assign(document.createElement("a"), {
+    href: URL.createObjectURL(blob),
+    download: name,
+  });
   link.click();
-  setTimeout(() => URL.revokeObjectURL(link.href), 60_000); // some browsers read the URL asynchronously
+  setTimeout(() => URL.revokeObjectURL(link.href), 60_000); // some browsers read it later
 }

@@ -7,20 +7,23 @@ import { describeBreakage } from "./code-editor.js";
 import { apiRequest, deleteKey, keyHashOf, keyPath, readKey, withStale, writeKey } from "./api.js";
 import { keepCurrent } from "./freshness.js";
 import { clearHistory, loadHistory, purgeHistory, readHistory } from "./history.js";
-import { $, counted, make, perform, saveFile, toast } from "./dom.js";
+import { $, changed, counted, make, perform, redraw, saveFile, toast } from "./dom.js";
 import { asBytes, asDuration, checkFlags } from "./encoding.js";
+import { link } from "./page.js";
 import { readMarks } from "./sensitive.js";
 import { formatDuration, timeOf } from "./timestamps.js";
 import { forgetUndo, offerUndo } from "./undo.js";
-import { drawValue, isSameValue, NO_TEXT, putValue, replaceValue, startValue, typedValue } from "./value.js";
-import { readReach } from "./writes.js";
+import { drawValue, isSameValue, mayReplace, NO_TEXT, putValue, replaceValue, startValue, typedValue } from "./value.js";
+import { readNewName, readReach } from "./writes.js";
 
+const POLLED_REVISIONS = 4;
 const BLANK = { index: 0, lock: 0, session: "", ttl: "", flags: "0", size: 0, ...NO_TEXT };
 
 let key = null; // the open key; "" for a new key, null if none is open
 let base = BLANK; // the entry that the edit is based on, or that the user chose to overwrite
 let theirs; // the concurrently changed entry; null if it was deleted, undefined if it is unchanged
 let shown = null; // the key whose text the editor holds
+let earlier = null; // the latest replaced value that the editor or its undo history holds, with its `index`
 let saving = false;
 let isWritable = true; // whether the token may change the open key
 let isSensitive = () => true; // by the marks that were read after the open key
@@ -49,20 +52,20 @@ export async function handOver(token) {
 
 // --- rendering ---------------------------------------------------------------------------------
 
-const fact = (name, ...values) => make("div", {}, make("dt", { textContent: name }), make("dd", {}, ...values));
+const fact = (name, ...values) => make("div", { key: name }, make("dt", {}, name), make("dd", {}, ...values));
 const indexFact = (name, index) => fact(name, timeOf(index), make("span", { className: "quiet" }, ` at index ${index}`));
 
 function drawMetadata() {
   $("form").classList.toggle("masked", isMasked());
   $("facts").hidden = key === "";
-  $("facts").replaceChildren(...(base.index ? [
+  redraw($("facts"), ...(base.index ? [
     ...(base.index > base.created ? [indexFact("modified", base.index)] : []),
     indexFact("created", base.created),
     ...(isMasked() ? [] : [fact("size", counted(base.size, "byte"))]),
     ...(base.ttl ? [fact("TTL", `${formatDuration(base.ttl)}, restarts on every save`)] : []),
     ...(base.lock ? [fact("lock index", base.lock)] : []),
     ...(base.session ? [fact("held by session", base.session)] : []),
-  ] : [fact("deleted", "save to recreate it")]));
+  ] : [fact("state", "does not exist")]));
 }
 
 function drawButtons() {
@@ -79,18 +82,21 @@ function describeFlags() {
   return theirs.flags === base.flags ? "" : `It changed the flags from ${base.flags} to ${theirs.flags}; keeping your version sets them to ${keptFlags()}. `;
 }
 
-function drawNotice(text = "") {
+let notice = ""; // stays until the editor's state changes
+
+function drawNotice(text = notice) {
+  notice = text;
   const offered = theirs !== undefined;
   $("news").hidden = !offered && !text;
   $("news-choice").hidden = !offered;
   $("theirs-box").hidden = !theirs;
   $("theirs").textContent = theirs?.text ?? "";
   $("take").textContent = theirs === null ? "Discard my version" : "Load the new value";
-  if (offered) {
+  if (theirs || (offered && !text)) {
     text = theirs ? `Another client changed this key. ${describeFlags()}Your edits are not saved yet.`
       : `This key was deleted${base.ttl ? " or has expired" : ""}. Its value is still in the editor.`;
   }
-  $("news-text").textContent = text;
+  redraw($("news-text"), text);
 }
 
 function drawRights() {
@@ -119,34 +125,46 @@ function draw() {
 }
 
 function show(name, entry) {
-  [key, base, theirs] = [name, entry, undefined];
+  if (name !== shown) earlier = null;
+  else if (base.index && base.index !== entry.index) earlier = base;
+  [key, base, theirs, notice] = [name, entry, undefined, ""];
   if (name !== revealed) revealed = null;
   putValue(entry, name === "" || name !== shown);
   shown = name;
   draw();
 }
 
-let loaded = null; // the revision that was last loaded into the editor
-
-// Reads the history if it is open, and returns its revisions. A loaded value that has been erased is discarded,
-// unless it was edited.
-async function drawHistory() {
-  const revisions = key && $("past").open ? await loadHistory(key, loadRevision, key === revealed) : clearHistory();
-  const isErased = revisions?.some(({ index, isPurged }) => isPurged && index === loaded?.index);
-  if (isErased && isDirty() && isSameValue(typedValue(), loaded.content)) {
-    putValue(base, true);
-    draw();
-  }
-  if (isErased) loaded = null;
-  return revisions;
-}
+// Reads the history if it is open, and returns its revisions.
+const drawHistory = async () => (key && $("past").open ? loadHistory(key, loadRevision, key === revealed) : clearHistory());
 
 // The value may have been erased since the list was read.
 async function loadRevision(index) {
-  const revision = (await drawHistory())?.find((each) => each.index === index && each.content);
-  if (!revision) return;
-  loaded = revision;
-  replaceValue(revision.content);
+  const name = key;
+  const content = (await drawHistory())?.find((each) => each.index === index)?.content;
+  if (content && key === name && replaceValue(content)) earlier = { ...content, index };
+}
+
+// Updates the history, and removes an erased value from the editor and its undo history. Edited text stays.
+async function dropErased(isPolled = false) {
+  const [name, held] = [key, earlier];
+  const revisions = await drawHistory() ?? (name && held ? (await readHistory(name, POLLED_REVISIONS)).revisions : []);
+  if (!held || held !== earlier || key !== name || saving || $("form").inert) return;
+  // A purge erases all earlier values, so a newer revision can stand in for one that was not read.
+  if (!revisions.findLast(({ index, content, isPurged }) => index >= held.index && (content || isPurged))?.isPurged) return;
+  const current = theirs === undefined ? base : theirs;
+  if (isSameValue(typedValue(), held) && !(current?.index && isSameValue(held, current))) {
+    if (isPolled) toast(`The value in the editor was erased from the history of ${name}.`);
+    if (current?.index) show(name, current);
+    else discard();
+  }
+  earlier = null;
+  $("value").clearUndo();
+}
+
+function discard() {
+  closeKey();
+  show(null, BLANK);
+  onKeyChanged(null);
 }
 
 // --- reading -------------------------------------------------------------------------------------
@@ -174,9 +192,11 @@ function applyUpdate(entry) {
     show(key, entry);
     const time = new Date().toLocaleTimeString();
     drawNotice(`Another client changed this key (${time}, index ${entry.index}). The new value is shown.`);
-  } else {
+  } else if (entry || theirs !== null) {
+    if (base.index && (!earlier || isSameValue(typedValue(), base))) earlier = base;
     theirs = entry;
-    drawNotice();
+    drawNotice("");
+    if (!entry) explainMove().catch(() => {}); // the notice is right without it
   }
 }
 
@@ -187,10 +207,10 @@ function watch() {
 }
 
 async function refreshKey() {
-  const name = key;
+  const [name, began] = [key, base];
   if (!name) return;
   const { entry } = await readWithMarks(name);
-  if (key === name) applyUpdate(entry); // unless another key has been opened since
+  if (key === name && base === began) applyUpdate(entry); // unless the response has been overtaken
 }
 
 export function closeKey() {
@@ -207,30 +227,21 @@ export function forgetKey() {
   show(null, BLANK);
 }
 
-// Reads the open key, its history and the right to write it again. Earlier values may have been erased, so Ctrl+Z
-// must not bring them back.
+// Reads the open key, its history and the right to write it again.
 export async function renewKey() {
   const name = key;
-  $("value").clearUndo();
   if (!name) return;
   if ($("form").inert) {
     await openKey(name);
     return;
   }
-  drawHistory();
   const [mayWrite] = await allowed(`key:write:one:${name}`);
   if (key !== name || $("form").inert) return;
   isWritable = mayWrite;
   drawRights();
   await refreshKey();
-  const isDeleted = () => key === name && (!base.index || theirs === null) && !isDirty();
-  if (isDeleted() && (await lastValueOf(name)).isPurged && isDeleted()) {
-    forgetKey();
-    onKeyChanged(null);
-  }
-  if (key !== name) return;
-  $("value").clearUndo();
-  watch();
+  await dropErased();
+  if (key === name) watch();
 }
 
 // Returns the revision with the last value of a deleted key, and its `deletion`.
@@ -239,15 +250,30 @@ async function lastValueOf(name) {
   return { ...revisions.find((revision) => revision.content || revision.isPurged), deletion: revisions[0] };
 }
 
+// Describes where a key has gone, or returns null if its `deletion` was not a move.
+async function describeMove(name, deletion) {
+  if (deletion?.by !== "move" || deletion.content) return null;
+  const target = await readNewName(name, deletion.index).catch(() => undefined);
+  return ["This key was moved to ", target ? link(keyHashOf(target), target) : "another name", ` at index ${deletion.index}. Saving it here would create a second key.`];
+}
+
+async function explainMove() {
+  const name = key;
+  const moved = await describeMove(name, (await lastValueOf(name)).deletion);
+  if (moved && key === name && theirs === null) drawNotice(moved);
+}
+
 // Shows the last value of a deleted key. Returns false if the history has none and the key is still the open
 // one.
 async function showDeleted(name) {
-  const { content, isPurged, deletion } = await lastValueOf(name);
-  if (isPurged) throw new Error(`${name} was deleted, and its values were erased from the history.`);
-  if (!content || key !== name) return key !== name;
+  const { content, index, isPurged, deletion } = await lastValueOf(name);
+  const moved = await describeMove(name, deletion);
+  if (isPurged && !moved) throw new Error(`${name} was deleted, and its values were erased from the history.`);
+  if (!(content || moved) || key !== name) return key !== name;
   show(name, { ...BLANK, ...content });
+  earlier = content ? { ...content, index } : null;
   const how = deletion.by === "expire" ? "This key expired" : "This key was deleted";
-  drawNotice(`${how} at index ${deletion.index}. Its last value is shown. Save it to restore the key without a TTL.`);
+  drawNotice(moved ?? `${how} at index ${deletion.index}. Its last value is shown. Save it to restore the key without a TTL.`);
   watch();
   return true;
 }
@@ -332,8 +358,9 @@ async function save() {
   saving = false;
   const isOpen = key === opened && base === began; // false if the user has navigated away
   if (isOpen && written) {
-    [key, shown, base, theirs] = [name, name, written, undefined]; // edits made during the save stay in the editor
+    [key, shown, base, theirs, notice] = [name, name, written, undefined, ""]; // edits made during the save stay in the editor
     if (creating) revealed = name;
+    if (began.index) earlier = began;
     draw();
     watch();
     toast("Saved.");
@@ -341,6 +368,7 @@ async function save() {
     onKeyChanged(key);
     return;
   }
+  if (written) changed();
   if (isOpen) toast(problem, true);
   else toast(problem ? `${name}: ${problem}` : `Saved ${name}.`, Boolean(problem));
   drawButtons();
@@ -361,12 +389,8 @@ async function remove() {
     const showAgain = () => { if (!isDirty()) location.hash = keyHashOf(name); };
     if (deleted) offerUndo(`Deleted ${name}.`, { name, index: deleted, entries: [{ ...entry, name }], show: showAgain });
     else toast(`Not deleted: another client changed ${name}.`, true);
-    if (key !== name) return; // another key has been opened since
-    if (!deleted) await refreshKey();
-    else if (isSameValue(typedValue(), text)) {
-      closeKey();
-      onKeyChanged(null);
-    } else applyUpdate(null); // keep edits made during the delete
+    if (deleted && key === name && isSameValue(typedValue(), text)) discard();
+    else changed(); // another key has been opened since, or there are edits to keep
   } catch (error) {
     toast(error.message, true);
   }
@@ -374,29 +398,28 @@ async function remove() {
 
 function purge() {
   const name = key;
-  perform(`Erase all earlier values of ${name} from the history, also under the names that it was moved from or to? This cannot be undone. Snapshots that were already saved keep them.`, async () => {
-    const { moved, remaining, isFiltered } = await purgeHistory(name);
+  const stays = (theirs === undefined ? base : theirs)?.index ? " The current value stays. If it is the secret, overwrite or delete it, and then erase." : "";
+  perform(`Erase all earlier values of ${name} from the history, also under the names that it was moved from or to? This cannot be undone. Snapshots that were already saved keep them.${stays}`, async () => {
+    const { moved, isEqual, remaining, isFiltered } = await purgeHistory(name);
     for (const each of [name, ...moved]) forgetUndo(each);
-    if (remaining) alert(`An erased value of ${name} can still be read.\n\n${remaining}`);
-    return `Erased the earlier values of ${[name, ...moved].join(", ")}.${isFiltered ? " Keys that you may not read were not searched for copies." : ""}`;
-  }, (message) => message);
+    $("value").clearUndo();
+    if (remaining) alert(`An erased value of ${name} can still be read in other keys.\n\n${remaining}`);
+    return `Erased the earlier values of ${[name, ...moved].join(", ")}.${isEqual ? " The current value stays, and equals or contains one of them." : stays}${
+      isFiltered ? " Keys that you may not read were not searched for copies." : ""}`;
+  });
 }
 
 // --- buttons --------------------------------------------------------------------------------------
 
 function takeTheirs() {
-  if (theirs) {
-    show(key, theirs);
-    return;
-  }
-  closeKey();
-  onKeyChanged(null);
+  if (!theirs) discard();
+  else if (mayReplace()) show(key, theirs);
 }
 
 function keepMine() {
   $("flags").value = keptFlags();
   base = { ...(theirs ?? { ...BLANK, ttl: base.ttl }), isReplaced: true }; // enables Save even if the text is unchanged
-  theirs = undefined;
+  [theirs, notice] = [undefined, ""];
   draw();
   $("value").focus();
 }
@@ -432,7 +455,7 @@ export function startEditor(whenPlaced) {
   $("keep").addEventListener("click", keepMine);
   $("reset").addEventListener("click", () => (key === "" ? newKey(suggested) : openKey(key)));
   $("past").addEventListener("toggle", drawHistory);
-  keepCurrent({ poll: drawHistory }); // a purge wakes no watcher
+  keepCurrent({ poll: () => dropErased(true).catch(() => {}) }); // a purge wakes no watcher; other reads report failures
   document.addEventListener("visibilitychange", watch);
   window.addEventListener("beforeunload", (event) => { if (isDirty()) event.preventDefault(); });
 }

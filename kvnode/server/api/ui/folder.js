@@ -1,8 +1,8 @@
 // Exports, copies, moves and deletes all keys under a prefix. Copy, move and delete first show the number of
 // keys.
 
-import { apiRequest, getJson, keyPath, readKey, readKeyLimits, readPage } from "./api.js";
-import { $, counted, saveFile, sizeOf, toast } from "./dom.js";
+import { apiRequest, getJson, hashOf, keyPath, readKey, readKeyLimits, readPage } from "./api.js";
+import { $, changed, counted, saveFile, sizeOf, toast } from "./dom.js";
 import { asBytes, encodeBase64 } from "./encoding.js";
 import { offerUndo, stepFromCopy } from "./undo.js";
 import { isRunMarker } from "./undo-plan.js";
@@ -15,8 +15,8 @@ const UNDO_BYTES_MAX = 64 * 1024 * 1024;
 const WORDS = { delete: "Delete", copy: "Copy", move: "Move" };
 
 let task = null; // the latest operation: `action` (a key of WORDS), `prefix`, the `count` shown to the user, and `kept`
-let whenDone = () => {}; // called with the prefix to navigate to
 
+const navigate = (prefix) => { location.hash = hashOf(prefix); };
 const countKeys = (prefix) => getJson(`${keyPath(prefix)}?keys&count`);
 
 async function* pagesOf(prefix) {
@@ -128,7 +128,7 @@ async function deleteAll(mine) {
   if (notes.length && !confirm(`${notes.join(" ")} Delete ${prefix} now?`)) return;
   let index = 0;
   const notify = (text) => (entries || (index && kept !== "no")
-    ? offerUndo(text, { name: prefix, index, entries, count, show: () => whenDone(prefix) }) : toast(text));
+    ? offerUndo(text, { name: prefix, index, entries, count, show: () => navigate(prefix) }) : toast(text));
   try {
     index = Number((await apiRequest("DELETE", `${keyPath(prefix)}?recurse`)).headers.get("X-Kvnode-Index"));
   } catch (error) {
@@ -137,7 +137,7 @@ async function deleteAll(mine) {
     throw error;
   }
   notify(`Deleted ${counted(count, "key")} under ${prefix}.`);
-  if (isShown(mine)) whenDone(prefix.slice(0, prefix.lastIndexOf("/", prefix.length - 2) + 1));
+  if (isShown(mine)) navigate(prefix.slice(0, prefix.lastIndexOf("/", prefix.length - 2) + 1));
 }
 
 // --- copy and move --------------------------------------------------------------------------------------
@@ -178,7 +178,7 @@ async function transfer(mine) {
   if (response.status === 404) throw new Error("The source folder no longer contains any keys.");
   const done = Number(response.headers.get("X-Kvnode-Count"));
   toast(`${action === "copy" ? "Copied" : "Moved"} ${counted(done, "key")} to ${target}.`);
-  if (isShown(mine)) whenDone(target);
+  if (isShown(mine)) navigate(target);
 }
 
 async function submit(event) {
@@ -193,11 +193,11 @@ async function submit(event) {
     else toast(error.message, true);
   }
   if (mine === task) $("folder-do").disabled = false;
+  changed();
 }
 
-// `listed` returns the prefix of the listed folder, and `done` navigates to a prefix.
-export function startFolder(listed, done) {
-  whenDone = done;
+// `listed` returns the prefix of the listed folder.
+export function startFolder(listed) {
   $("export").addEventListener("click", () => exportFolder(listed()));
   for (const action of Object.keys(WORDS)) {
     $(`folder-${action}`).addEventListener("click", () => open(action, listed()));

@@ -4,7 +4,7 @@
 
 import { apiRequest } from "./api.js";
 import { Chart } from "./chart.js";
-import { $, element, make } from "./dom.js";
+import { $, element, make, redraw } from "./dom.js";
 import { hiddenBy } from "./page.js";
 import { may } from "./permissions.js";
 
@@ -58,12 +58,10 @@ function record(node, samples) {
 function drawChoice() {
   const nodes = [...responses.keys()].sort();
   $("charts-choice").hidden = nodes.length < 2 || $("charts").hidden;
-  // Replacing the options would close the open list.
-  if (String(nodes) !== String([...select.options].map(({ value }) => value))) {
-    select.replaceChildren(
-      ...nodes.map((value) => make("option", { value, selected: value === shownNode }, value)),
-    );
-  }
+  /** @param {string} value */
+  const option = (value) =>
+    make("option", { key: value, value, selected: value === shownNode }, value);
+  redraw(select, nodes.map(option));
 }
 
 function draw(problem = "") {

@@ -1,7 +1,7 @@
 // The health of the cluster, its services and its nodes, and the indicator that every view shows.
 
 import { getJson, leaderSeen } from "./api.js";
-import { catalogNote, failingFirst, healthText, isDown, isMachine, nodeHash, serviceHash } from "./catalog.js";
+import { catalogNote, failingFirst, healthText, isMachine, nodeHash, serviceHash, stateOf } from "./catalog.js";
 import { $, counted } from "./dom.js";
 import { readCluster } from "./members.js";
 import { may } from "./permissions.js";
@@ -20,25 +20,21 @@ function clusterProblems({ members = [], up = [], leader, differs, problems = []
   ];
 }
 
-function catalogProblems(services, nodes) {
-  const failing = services.filter(({ Instances }) => Instances.critical || Instances.warning);
-  const down = failing.filter(({ Instances }) => isDown(Instances));
-  const failingNodes = nodes.filter(({ Status }) => Status !== "passing");
-  return [
-    ...failing.map(({ Name, Instances }) => ({
-      level: isDown(Instances) ? "critical" : "warning",
-      summary: down.length ? `${counted(down.length, "service")} down` : `${counted(failing.length, "service")} degraded`,
-      text: `Service ${Name} is ${isDown(Instances) ? "down" : "degraded"}: ${healthText(Instances)}`,
-      href: serviceHash(Name),
-    })),
-    ...failingNodes.map(({ Name, Status }) => ({
-      level: "warning", summary: `${counted(failingNodes.length, "node")} failing`, text: `Node ${Name} has a ${Status} check`, href: nodeHash(Name),
-    })),
-  ];
-}
+const LEVELS = { down: "critical", degraded: "warning", failing: "warning", "in maintenance": "maintenance" };
+
+export const servicesByState = (services) => Map.groupBy(services.filter(({ Instances }) => stateOf(Instances)), ({ Instances }) => stateOf(Instances));
+export const nodesByState = (nodes) => Map.groupBy(nodes.filter(({ Status }) => Status !== "passing"), ({ Status }) => (Status === "maintenance" ? "in maintenance" : "failing"));
+
+// These problems are `isStored`, so they can be out of date without a leader.
+const catalogProblems = (kind, byState, hashOf, describe) => [...byState].flatMap(([state, all]) => all.map((each) => (
+  { level: LEVELS[state], summary: `${counted(all.length, kind)} ${state}`, text: describe(each, state), href: hashOf(each.Name), isStored: true })));
+
+const describeService = ({ Name, Instances }, state) => `Service ${Name} ${state === "in maintenance" ? "has" : `is ${state}:`} ${healthText(Instances)}`;
+const describeNode = ({ Name, Status }, state) => `Node ${Name} ${state === "failing" ? `has a ${Status} check` : `is ${state}`}`;
 
 // Updates the indicator, and returns the `cluster`, `services` and `nodes` (each null if unavailable), their
-// `problems`, and whether the token sees everything. The reads are stale, so that they work without a leader.
+// `problems` with the cluster's own first, and whether the token sees everything. The reads are stale, so that they
+// work without a leader.
 export async function loadHealth() {
   const failures = new Map(); // by message, so that each is shown once
   const read = (request) => request.catch((error) => { failures.set(error.message, error); return null; });
@@ -49,18 +45,21 @@ export async function loadHealth() {
   ]);
   const leader = cluster ? cluster.leader : await read(getJson("../v1/status/leader")); // needs no permission
   if (leader) leaderSeen();
-  $("console").classList.toggle("leaderless", !leader && leader !== null);
+  const isLeaderless = !leader && leader !== null;
+  $("console").classList.toggle("leaderless", isLeaderless);
   const problems = [
     ...leader === null ? [] : clusterProblems({ ...cluster, leader }),
     ...[...failures.values()]
       .filter((error) => leader || leader === null || !lacksLeader(error))
       .map(({ message }) => ({ level: "critical", summary: "health unknown", text: `Health is unknown. ${message}`, href: "#cluster" })),
-    ...(quotas ?? []).map((text) => ({ level: "warning", summary: `${counted(quotas.length, "quota")} at the limit`, text: `Quota: ${text}.`, href: "#usage" })),
-    ...catalogProblems(services ?? [], nodes ?? []),
-  ].sort((a, b) => (b.level === "critical") - (a.level === "critical"));
+    ...(quotas ?? []).map(({ Description }) => ({ level: "warning", summary: `${counted(quotas.length, "quota")} at the limit`, text: `Quota: ${Description}.`, href: "#usage", isStored: true })),
+    ...catalogProblems("node", nodesByState(nodes ?? []), nodeHash, describeNode),
+    ...catalogProblems("service", servicesByState(services ?? []), serviceHash, describeService),
+  ].sort((a, b) => (a.level === "maintenance") - (b.level === "maintenance"));
   const isComplete = may.readCluster && !catalogNote();
-  const { level, summary } = problems[0] ?? (isComplete ? { level: "passing", summary: "healthy" } : { level: "", summary: "no visible problems" });
+  const { level, summary } = problems.find((each) => each.level === "critical") ?? problems[0]
+    ?? (isComplete ? { level: "passing", summary: "healthy" } : { level: "", summary: "no visible problems" });
   $("health").className = `badge ${level}`;
   if ($("health").textContent !== summary) $("health").textContent = summary; // screen readers announce every write
-  return { cluster, services, nodes, problems, isComplete };
+  return { cluster, services, nodes, problems, isComplete, isLeaderless };
 }

@@ -1,7 +1,7 @@
 // The history of a key: who changed it and when. Revisions can be compared, loaded into the editor, or erased.
 
 import { apiRequest, exactFlags, getJson, hashOf, keyPath, routePath } from "./api.js";
-import { showDiff } from "./diff.js";
+import { hideErased, showDiff } from "./diff.js";
 import { $, button, counted, make, redraw } from "./dom.js";
 import { asContent, decodeBase64 } from "./encoding.js";
 import { keepCurrent } from "./freshness.js";
@@ -26,16 +26,18 @@ export async function readHistory(key, limit) {
   return { revisions, more: response.headers.has("X-Kvnode-More") };
 }
 
-// Erases a key's earlier values. Returns its other names that lost values too, and a description of what remains.
+// Erases a key's earlier values. Returns its other names that lost values too, whether its own current value `isEqual`
+// to an erased one or contains it, and a description of what remains in other keys.
 export async function purgeHistory(key) {
   const report = await (await apiRequest("DELETE", routePath("history", key))).json();
+  const others = report.StillCurrent?.filter((name) => name !== key) ?? [];
   const remaining = [
-    report.StillCurrent && `It is still in the current value of ${report.StillCurrent.join(", ")}. Overwrite or delete it there, and erase again.`,
+    others.length && `It is still in the current value of ${others.join(", ")}. If that value is the secret, overwrite or delete it there, and erase again.`,
     report.StillInHistory && `It is still in the history of ${report.StillInHistory.join(", ")}. Erase it there too.`,
     report.StillHidden && "A move left it in a key that you may not read. Ask someone who may write that key to erase again.",
   ].filter(Boolean);
   if (remaining.length && report.IsTruncated) remaining.push("Further keys are not listed.");
-  return { moved: report.Moved ?? [], remaining: remaining.join("\n\n"), isFiltered: Boolean(report.IsFiltered) };
+  return { moved: report.Moved ?? [], isEqual: report.StillCurrent?.includes(key), remaining: remaining.join("\n\n"), isFiltered: Boolean(report.IsFiltered) };
 }
 
 const descriptions = new Map(); // promises of token descriptions, by accessor ID
@@ -76,28 +78,25 @@ const labelOf = (revision) => [revision.index, revision.time && new Date(revisio
 
 function revisionRow(key, revisions, at, use, isMasked) {
   const { index, time, author, isPurged, content } = revisions[at];
-  const compare = button("Diff", () => showDiff(key, revisions, at, labelOf, isMasked), "", `Diff of the change at index ${index}`);
-  compare.disabled = at === revisions.length - 1;
-  const take = button("Load", () => use(index), "writes", `Load the value at index ${index}`);
-  take.disabled = !content;
-  take.title = "Load this value into the editor without saving it";
+  const compare = button("Diff", () => showDiff(key, revisions, at, labelOf, isMasked), "", `Diff of the change at index ${index}`, { disabled: at === revisions.length - 1 });
+  const take = button("Load", () => use(index), "writes", `Load the value at index ${index}`, { disabled: !content, title: "Load this value into the editor without saving it" });
   let shown = isPurged ? "(erased)" : "(deleted)";
   if (content && isMasked) shown = MASK;
   else if (content) shown = content.bytes ? `${counted(content.bytes.length, "byte")}, binary` : content.text.slice(0, 200) + (content.text.length > 200 ? "…" : "");
-  return make("li", {}, make("b", {}, index), time ? dateOf(time) : timeOf(index),
+  return make("li", { key: index }, make("b", {}, index), time ? dateOf(time) : timeOf(index),
     make("span", { title: author ?? "" }, actionOf(revisions[at])), compare, take, make("code", {}, shown));
 }
 
-let latest = null; // identifies the latest request; responses to earlier ones are ignored
+let latest = null; // identifies the latest request; responses to earlier ones are not drawn
 
 export function clearHistory() {
   latest = null;
-  $("revisions").replaceChildren();
-  $("past-note").textContent = "";
+  redraw($("revisions"));
+  redraw($("past-note"));
 }
 
 // Shows a key's history. `use` is called with the index of the revision that the user selects. Returns the
-// revisions, or undefined if they could not be shown. Sensitive values are masked unless `isRevealed`.
+// revisions, or undefined if they could not be read. Sensitive values are masked unless `isRevealed`.
 export async function loadHistory(key, use, isRevealed, limit = latest?.key === key ? latest.limit : PAGE_REVISIONS) {
   if (latest?.key !== key) clearHistory(); // the list still shows another key
   const mine = latest = { key, limit };
@@ -105,7 +104,8 @@ export async function loadHistory(key, use, isRevealed, limit = latest?.key === 
     const [{ revisions, more }, reach] = await Promise.all([readHistory(key, limit), readReach(key).then(describeReach, () => "")]);
     await Promise.all(revisions.filter(({ author }) => author).map(async (revision) => { revision.authorName = await describeAuthor(revision.author, revision.person); }));
     const isMasked = !isRevealed && (await readMarks())(key);
-    if (latest !== mine) return;
+    if (latest !== mine) return latest?.key === key ? revisions : undefined;
+    hideErased(revisions);
     redraw($("revisions"), ...revisions.map((_, at) => revisionRow(key, revisions, at, use, isMasked)));
     const older = revisions.length === limit && limit < REVISIONS_MAX
       ? button("Show older", () => loadHistory(key, use, isRevealed, Math.min(2 * limit, REVISIONS_MAX)))
@@ -115,6 +115,6 @@ export async function loadHistory(key, use, isRevealed, limit = latest?.key === 
   } catch (error) {
     if (latest !== mine) return;
     clearHistory();
-    $("past-note").textContent = error.message;
+    redraw($("past-note"), error.message);
   }
 }

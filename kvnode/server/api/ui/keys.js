@@ -34,13 +34,13 @@ export function listedNames() {
 }
 
 function drawCrumbs() {
-  const crumbs = [make("a", { href: "#/", textContent: "all" })];
+  const crumbs = [make("a", { href: "#/" }, "all")];
   let path = "";
   for (const part of prefix.split("/").slice(0, -1)) {
     path += part + "/";
-    crumbs.push("/", make("a", { href: hashOf(path), textContent: part }));
+    crumbs.push("/", make("a", { href: hashOf(path) }, part));
   }
-  $("crumbs").replaceChildren(...crumbs);
+  redraw($("crumbs"), ...crumbs);
   $("create").hidden = !access.writesAny;
   $("deleted").textContent = access.writesAny ? "Restore…" : "Deleted keys";
   $("folder-copy").hidden = prefix === "" || !access.readsAll || !access.writesSomewhere;
@@ -56,22 +56,17 @@ function note(count) {
   return !access.readsAll ? "No keys are visible. ACLs may hide keys from your token." : "No keys here yet.";
 }
 
+function itemOf(name) {
+  const hasPreview = !found?.detailsOf && !isFolder(name);
+  return make("li", { key: name }, make("a", {
+    href: linkOf(name), className: isFolder(name) ? "folder" : "", "data-key": hasPreview ? name : null, "aria-current": name === current || null,
+  }, make("span", { className: "name" }, name.slice(prefix.length) || "(the prefix itself)"), hasPreview ? previewOf(name) : found?.detailsOf?.(name)));
+}
+
 function draw() {
   const matches = listedNames();
   const visible = matches.slice(0, shown);
-  redraw($("keys"), ...visible.map((name) => {
-    const link = make("a", {
-      href: linkOf(name),
-      className: isFolder(name) ? "folder" : "",
-    }, make("span", { className: "name" }, name.slice(prefix.length) || "(the prefix itself)"));
-    if (found?.detailsOf) link.append(...found.detailsOf(name));
-    else if (!isFolder(name)) {
-      link.dataset.key = name;
-      link.append(...previewOf(name));
-    }
-    if (name === current) link.setAttribute("aria-current", "true");
-    return make("li", {}, link);
-  }));
+  redraw($("keys"), visible.map(itemOf));
   $("more").hidden = matches.length <= visible.length;
   $("more").textContent = `Show more (${(matches.length - visible.length).toLocaleString()} hidden)`;
   $("folder").hidden = !index;

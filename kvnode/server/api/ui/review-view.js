@@ -2,9 +2,10 @@
 // Draws the dialog of a `Review`.
 
 import { diffTable } from "./diff.js";
-import { $, button, counted, element, make } from "./dom.js";
+import { $, button, counted, Disclosure, element, make, redraw } from "./dom.js";
 import { asContent, decodeBase64 } from "./encoding.js";
 import { badge } from "./page.js";
+import { useState } from "./preact.min.js";
 import { batchesOf, describeEffect } from "./restore.js";
 import { isOpen } from "./undo-plan.js";
 
@@ -52,32 +53,16 @@ function stateLabel({ isDone, skip, isExpired, isConflict }) {
   return isConflict ? badge("warning", "changed again") : "";
 }
 
-/**
- * @param {Step} step
- * @param {boolean} isExpanded
- * @param {boolean} isMasked
- */
-function keyRow(step, isExpanded, isMasked) {
-  const summary = make(
-    "summary",
-    {},
-    effectLabel(step),
-    make("code", {}, step.key),
-    stateLabel(step),
-  );
-  const row = make("details", { open: isExpanded }, summary);
-  const addDiffs = () => {
-    row.append(
-      ...comparison(step.isConflict ? "This write" : "", step.before, step.after, isMasked),
-    );
-    if (step.isConflict) {
-      row.append(...comparison("Since then", step.after, step.current, isMasked));
-    }
-    const reveal = () => row.replaceWith(keyRow(step, true, false));
-    if (isMasked) row.append(button("Reveal", reveal, "", `Reveal the values of ${step.key}`));
-  };
-  row.addEventListener("toggle", addDiffs, { once: true });
-  return row;
+/** @param {{ step: Step, startsOpen: boolean, isSensitive: boolean }} properties */
+function KeyRow({ step, startsOpen, isSensitive }) {
+  const [isMasked, setMasked] = useState(isSensitive);
+  const summary = [effectLabel(step), make("code", {}, step.key), stateLabel(step)];
+  const content = () => [
+    comparison(step.isConflict ? "This write" : "", step.before, step.after, isMasked),
+    step.isConflict && comparison("Since then", step.after, step.current, isMasked),
+    isMasked && button("Reveal", () => setMasked(false), "", `Reveal the values of ${step.key}`),
+  ];
+  return make(Disclosure, { summary, content, startsOpen });
 }
 
 /**
@@ -90,29 +75,24 @@ function rankOf({ isConflict, skip, isDone }) {
   return isDone ? 3 : 2;
 }
 
-/**
- * Appends the next page of keys, so that the expanded rows stay expanded.
- * @param {Review} review
- */
-export function showMoreKeys({ steps, isSensitive }) {
-  const list = $("review-keys");
-  const rest = [...steps]
+/** @param {Pick<Review, "steps" | "isSensitive">} properties */
+function KeyList({ steps, isSensitive }) {
+  const [count, setCount] = useState(PAGE_KEYS);
+  const startsOpen = steps.length <= EXPANDED_KEYS_MAX;
+  const rows = [...steps]
     .sort((one, other) => rankOf(one) - rankOf(other))
-    .slice(list.children.length);
-  const isExpanded = steps.length <= EXPANDED_KEYS_MAX;
-  list.append(
-    ...rest.slice(0, PAGE_KEYS).map((step) => keyRow(step, isExpanded, isSensitive(step.key))),
-  );
-  const hidden = rest.length - PAGE_KEYS;
-  $("review-more").hidden = hidden <= 0;
-  $("review-more").textContent = `Show more (${hidden.toLocaleString()} hidden)`;
+    .slice(0, count)
+    .map((step) => make(KeyRow, { step, startsOpen, isSensitive: isSensitive(step.key) }));
+  const label = `Show more (${(steps.length - count).toLocaleString()} hidden)`;
+  return [rows, steps.length > count && button(label, () => setCount(count + PAGE_KEYS))];
 }
 
-/** @param {Review} review */
-export function resetKeys(review) {
-  $("review-keys").replaceChildren();
-  showMoreKeys(review);
-}
+/**
+ * Lists the keys. Other steps start a new list, in which nothing is expanded or revealed.
+ * @param {Review} review
+ */
+export const drawKeys = ({ steps, isSensitive }) =>
+  redraw($("review-keys"), make(KeyList, { key: steps, steps, isSensitive }));
 
 /** @param {Skipped[]} skipped */
 function drawSkipped(skipped) {

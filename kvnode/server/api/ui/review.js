@@ -4,7 +4,7 @@
 import { $, changed, element } from "./dom.js";
 import { may } from "./permissions.js";
 import { applySteps, readLimits, readUndo } from "./restore.js";
-import { drawReview, resetKeys, showMoreKeys } from "./review-view.js";
+import { drawKeys, drawReview } from "./review-view.js";
 import { addMarks, coverageOf, formerNames, readMarks } from "./sensitive.js";
 import { CHANGED_AGAIN, isOpen, planUndo } from "./undo-plan.js";
 import { failureOf } from "./writes.js";
@@ -78,7 +78,6 @@ export class Review {
     $("review-form").onchange = ({ target }) => {
       if (target instanceof HTMLInputElement) this.#choose(target);
     };
-    $("review-more").onclick = () => showMoreKeys(this);
     $("review-close").onclick = (event) => this.#stop(event);
     this.#dialog.oncancel = (event) => this.#stop(event);
     // Navigation or a second Escape closes the dialog, but writes in progress must be reported.
@@ -117,7 +116,7 @@ export class Review {
     this.steps = steps;
     this.choices = { onConflict: "", revivesExpired: false };
     this.acceptsSplitMove = false;
-    resetKeys(this);
+    drawKeys(this);
     this.#replan();
   }
 

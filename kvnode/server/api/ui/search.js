@@ -91,8 +91,9 @@ function setDeleted(state) {
 }
 
 function listDeleted() {
+  const isReload = deleted !== null;
   setDeleted(new DeletedKeys(listedPrefix(), begin(), () => deleted && toggleDeleted()));
-  return deleted.load();
+  return deleted.load(isReload);
 }
 
 function toggleDeleted() {

@@ -24,11 +24,12 @@ const release = (session, key) => perform(
   },
   `Released ${key}.`);
 
+const named = (keys) => keys.slice(0, KEYS_NAMED_MAX).join(", ") + (keys.length > KEYS_NAMED_MAX ? ` and ${counted(keys.length - KEYS_NAMED_MAX, "more key")}` : "");
+
 function consequence({ Behavior }, keys, mayHoldMore) {
   const verb = Behavior === "delete" ? "deletes" : "releases";
   if (!keys.length) return mayHoldMore ? `This ${verb} any locked keys that are not listed here.` : "It holds no locks.";
-  const more = keys.length > KEYS_NAMED_MAX ? ` and ${counted(keys.length - KEYS_NAMED_MAX, "more key")}` : "";
-  return `This ${verb} ${keys.slice(0, KEYS_NAMED_MAX).join(", ")}${more}.${mayHoldMore ? " It may also hold keys that are not listed here." : ""}`;
+  return `This ${verb} ${named(keys)}.${mayHoldMore ? " It may also hold keys that are not listed here." : ""}`;
 }
 
 const destroy = (session, keys, mayHoldMore) => perform(
@@ -46,7 +47,7 @@ async function readCreators() {
 // A semaphore's contender locks a key of its own while it waits.
 function waitRow({ ID }, key) {
   const prefix = key.slice(0, -ID.length);
-  return make("li", {}, make("span", {}, "Waits for a slot of ", link(hashOf(prefix), prefix)));
+  return make("li", { key }, make("span", {}, "Waits for a slot of ", link(hashOf(prefix), prefix)));
 }
 
 const DELAY_COLUMNS = [
@@ -70,7 +71,10 @@ export async function locksView() {
   sessions.sort((a, b) => (ages.get(b.ID) ?? -1) - (ages.get(a.ID) ?? -1) || a.Name.localeCompare(b.Name));
 
   const mayHoldMore = isTruncated || !seesAllKeys;
-  const lockRow = (session, { Key, HeldSeconds, Waiters, IsWaiting }) => IsWaiting ? waitRow(session, Key) : make("li", {},
+  // The node counts the sessions in a lock's queue, but does not name them.
+  const awaited = locks.filter(({ Key, Session, Waiters }) => Waiters && !Key.endsWith(Session)).map(({ Key }) => Key);
+  const idle = (mayHoldMore ? "Holds no listed lock" : "Holds no lock") + (awaited.length ? `; may be waiting for ${named(awaited)}` : "");
+  const lockRow = (session, { Key, HeldSeconds, Waiters, IsWaiting }) => IsWaiting ? waitRow(session, Key) : make("li", { key: Key },
     make("span", {}, link(keyHashOf(Key), Key), quiet([
       HeldSeconds === undefined ? "age unknown" : `held for ${atLeast(HeldSeconds)}`,
       Waiters === undefined ? "waiters unknown" : `${Waiters} waiting`,
@@ -82,7 +86,7 @@ export async function locksView() {
   };
   const columns = [
     ["Locks", (session) => (held.has(session.ID) ? make("ul", { className: "locks" }, ...held.get(session.ID).map((lock) => lockRow(session, lock)))
-      : quiet(mayHoldMore ? "No locks listed" : "No locks")), "wide"],
+      : quiet(idle)), "wide"],
     ["Session", sessionCell],
     ...may.readCluster ? [["Creator", creatorOf]] : [],
     ["", (session) => (granted.has(toDestroy(session))
@@ -98,8 +102,8 @@ export async function locksView() {
       may.readCluster ? "" : hiddenBy("The creators are", "operator:read"),
       isTruncated ? "The list of locks is truncated." : "",
     ].join(" ").trim(),
-    body: () => [table(columns, filtered(sessions, textOf),
+    body: () => [table(columns, filtered(sessions, textOf), "ID",
       may.readAllSessions ? "No sessions. A client creates one to hold locks, which are released when it expires." : "No sessions are visible."),
-    ...delays.length ? [make("h2", {}, "In their lock-delay"), table(DELAY_COLUMNS, filtered(delays, ({ Key }) => [Key]))] : []],
+    ...delays.length ? [make("h2", {}, "In their lock-delay"), table(DELAY_COLUMNS, filtered(delays, ({ Key }) => [Key]), "Key")] : []],
   };
 }

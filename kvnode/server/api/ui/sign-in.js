@@ -38,7 +38,7 @@ function providerButton({ Name, DisplayName }) {
 async function showProviders() {
   const providers = await listProviders().catch(() => []); // a token can still be entered
   const hasAny = providers.length > 0;
-  $("providers").replaceChildren(...providers.map(providerButton));
+  redraw($("providers"), ...providers.map(providerButton));
   $("providers").hidden = !hasAny;
   $("token-lead").textContent = hasAny ? "Or enter" : "Enter";
   $("use-token").className = hasAny ? "" : "primary";
@@ -51,7 +51,9 @@ function showScreen(shown, problem = "") {
   $("token").value = "";
   $("token-problem").textContent = problem;
   $("provider-problem").textContent = "";
+  $("sign-in").close();
   if (!shown) return;
+  $("sign-in").showModal();
   $("token").focus();
   showProviders();
 }
@@ -118,7 +120,11 @@ async function readAccess() {
   else if (!Object.values(may).includes(true)) showScreen(true);
 }
 
-export const loadAccess = keepCurrent({ load: readAccess, poll: readAccess, forget: () => $("token-box").close() });
+export const loadAccess = keepCurrent({
+  load: readAccess,
+  poll: (hasFailed) => readAccess().then(() => { if (hasFailed) renew(); }), // the node is back, so every failed read is repeated
+  forget: () => $("token-box").close(),
+});
 
 async function use(value) {
   if (!await mayHandOver(value)) return;
@@ -161,14 +167,14 @@ async function signIn(event) {
 async function policyRow({ ID, Name }) {
   const rules = !may.readAcls ? "The rules are hidden, because this token lacks acl:read."
     : await getJson(`../v1/acl/policy/${ID}`).then(({ Rules }) => Rules, ({ message }) => message);
-  return make("details", {}, make("summary", {}, Name), make("pre", {}, rules || "(no rules)"));
+  return make("details", { key: ID }, make("summary", {}, Name), make("pre", {}, rules || "(no rules)"));
 }
 
 async function describe() {
   const { AccessorID, Description, ExpirationTime, Person, Policies = [] } = token ?? {};
   const others = grantsOf({ ...token, Policies: [] });
   $("token-title").textContent = Person?.Name || Description || "ACL token";
-  $("rights").replaceChildren(...!token ? [] : [
+  redraw($("rights"), ...!token ? [] : [
     make("p", { className: "quiet" }, "Accessor ID ", make("code", {}, AccessorID)),
     ...Person ? [make("p", { className: "quiet" }, "Account ", make("code", {}, Person.Subject), ` at ${Person.Issuer}`)] : [],
     make("p", {}, ExpirationTime ? `Expires ${new Date(ExpirationTime).toLocaleString()}` : ""),
@@ -179,10 +185,11 @@ async function describe() {
   $("token-box").showModal();
 }
 
-// `changed` is called after the token has changed. `mayLeave` and `handOver` are those of `editor.js`.
+// `changed` is called after the token has changed. `handOver` tells whether a token may take over the unsaved edits.
 export function startSignIn(changed, mayLeave, handOver) {
   [whenChanged, mayHandOver] = [changed, handOver];
   $("access").addEventListener("click", () => (secret() ? describe() : showScreen(true)));
+  window.addEventListener("keydown", (event) => { if (isSigningIn() && event.key === "Escape") event.preventDefault(); });
   $("token-form").addEventListener("submit", signIn);
   $("anonymous").addEventListener("click", () => use(""));
   $("sign-out").addEventListener("click", async () => {

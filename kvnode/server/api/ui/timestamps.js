@@ -2,6 +2,7 @@
 
 import { apiRequest } from "./api.js";
 import { counted, make } from "./dom.js";
+import { useEffect, useState } from "./preact.min.js";
 
 const SOON_MS = 50; // batches the lookups of elements that are rendered together
 const INDEXES_MAX = 500; // per request
@@ -38,46 +39,37 @@ export function formatDuration(text) {
   return Object.entries(amounts).map(([unit, amount]) => (amount ? amount + unit : "")).join("");
 }
 
-function write(element) {
-  const time = element.dateTime ? new Date(element.dateTime) : known.get(Number(element.dataset.index));
-  element.textContent = time ? `${element.dataset.what} ${ago(time)}`.trim() : "";
-  element.title = time ? time.toLocaleString() : "";
-}
-
+const shown = new Map(); // the index of each time on the page, by the function that redraws it
 let timer;
 
 // Updates all relative times on the page, and fetches the times of new indexes.
 export async function drawTimes() {
-  const elements = [...document.querySelectorAll("time[data-index]")];
-  document.querySelectorAll("time[datetime]").forEach(write);
-  const unknown = [...new Set(elements.map(({ dataset }) => Number(dataset.index)))].filter((index) => !known.has(index));
+  const unknown = [...new Set(shown.values())].filter((index) => index && !known.has(index));
   if (unknown.length) {
     const asked = unknown.slice(0, INDEXES_MAX);
     try {
       const response = await apiRequest("GET", `../times?indexes=${asked}`);
       const times = response.ok ? await response.json() : {}; // a proxy may block the route
       for (const index of asked) known.set(index, times[index] ? new Date(times[index]) : null);
-    } catch {
-      return; // other requests will report the failure
-    }
+    } catch { /* other requests will report the failure */ }
   }
-  elements.forEach(write);
+  for (const tick of shown.keys()) tick((count) => count + 1);
 }
 
-// Returns an element that shows an RFC 3339 time.
-export function dateOf(dateTime) {
-  const element = make("time", { className: "quiet", dateTime });
-  element.dataset.what = "";
-  write(element);
-  return element;
+function Time({ dateTime, index, what = "" }) {
+  const [, tick] = useState(0);
+  useEffect(() => {
+    shown.set(tick, index);
+    clearTimeout(timer);
+    timer = setTimeout(drawTimes, SOON_MS);
+    return () => shown.delete(tick);
+  }, [index]);
+  const time = dateTime ? new Date(dateTime) : known.get(index);
+  return make("time", { className: "quiet", dateTime, title: time?.toLocaleString() }, time && `${what} ${ago(time)}`.trim());
 }
 
-// Returns an element that shows the time of an index once it is known, prefixed with `what`.
-export function timeOf(index, what = "") {
-  const element = make("time", { className: "quiet" });
-  Object.assign(element.dataset, { index, what });
-  write(element);
-  clearTimeout(timer);
-  timer = setTimeout(drawTimes, SOON_MS);
-  return element;
-}
+// Shows an RFC 3339 time.
+export const dateOf = (dateTime) => make(Time, { dateTime });
+
+// Shows the time of an index once it is known, prefixed with `what`.
+export const timeOf = (index, what = "") => make(Time, { index, what });

@@ -1,7 +1,7 @@
 // The undo stack for deletes. The latest delete is offered until it is undone or dismissed, or until its key is
 // recreated.
 
-import { $, toast } from "./dom.js";
+import { $, changed, toast } from "./dom.js";
 import { asBytes, encodeBase64 } from "./encoding.js";
 import { keepCurrent } from "./freshness.js";
 import { applySteps, describeEffect, readLimits, readUndo } from "./restore.js";
@@ -66,6 +66,7 @@ async function restore(deletion) {
   } catch (error) {
     offerUndo(`Could not restore ${name}. ${error.message}`, deletion, "Try again");
   }
+  changed();
 }
 
 function dismiss() {

@@ -2,7 +2,7 @@
 
 import { readKeyLimits } from "./api.js";
 import { drawCode, languageOf } from "./code-editor.js";
-import { $, copyText, sizeOf, toast } from "./dom.js";
+import { $, copyText, counted, toast } from "./dom.js";
 import { asContent, formatJson, sameBytes } from "./encoding.js";
 
 export const NO_TEXT = { text: "", lineEnd: "\n", bytes: null };
@@ -41,12 +41,15 @@ export function putValue(content, isOther = false) {
   ({ lineEnd, bytes } = content);
 }
 
+export const mayReplace = () => !editor.isDirty() || confirm("Replace your unsaved changes with this value?");
+
 // Loads new content into the editor without saving it, after a confirmation if there are unsaved changes.
 export function replaceValue(content) {
-  if (editor.isDirty() && !confirm("Replace your unsaved changes with this value?")) return;
+  if (!mayReplace()) return false;
   putValue({ flags: typedValue().flags, ...content });
   drawValue();
   $("value").focus();
+  return true;
 }
 
 function format() {
@@ -65,7 +68,7 @@ async function upload() {
   const name = editor.openedKey();
   try {
     const { ValueBytes } = await readKeyLimits();
-    if (file.size > ValueBytes) throw new Error(`${file.name} is ${sizeOf(file.size)}; the limit for a value is ${sizeOf(ValueBytes)} (value_bytes_max).`);
+    if (file.size > ValueBytes) throw new Error(`${file.name} is ${counted(file.size, "byte")}; the limit for a value is ${counted(ValueBytes, "byte")} (value_bytes_max).`);
     const content = asContent(new Uint8Array(await file.arrayBuffer()));
     if (editor.openedKey() === name) replaceValue(content); // unless another key has been opened since
   } catch (error) {

@@ -115,7 +115,7 @@ export function writeItem(prefix, write, onWritten) {
   const author = write.authorLabel ? ` by ${write.authorLabel}` : "";
   return make(
     "li",
-    {},
+    { key: write.Index },
     make("code", {}, subjectOf(write).replace(prefix, "") || prefix),
     effectsOf(write),
     make("span", { className: "quiet small when" }, write.Time ? dateOf(write.Time) : "", author),

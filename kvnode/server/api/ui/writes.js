@@ -120,6 +120,28 @@ export async function* pagesOfChanges(prefix, index, signal) {
 }
 
 /**
+ * Returns the name to which a write moved a key, or undefined if the visible changes do not tell.
+ * @param {string} key
+ * @param {number} index
+ */
+export async function readNewName(key, index) {
+  const changes = (await Array.fromAsync(pagesOfChanges("", index))).flatMap((p) => p.Changes);
+  const { sources = [], targets = [] } = Object.groupBy(changes, ({ New }) =>
+    New ? "targets" : "sources",
+  );
+  if (changes.length === 2 && targets.length === 1) return targets[0].Key;
+  // The move of a folder keeps the order of its keys, and the last segment of each name.
+  const at = sources.findIndex(({ Key }) => Key === key);
+  const old = sources[at]?.Old;
+  const candidates = (sources.length === targets.length ? [targets[at]] : targets).filter(
+    (each) =>
+      each?.Key.split("/").at(-1) === key.split("/").at(-1) &&
+      (old?.Missing || each.New?.Missing || each.New?.Value === old?.Value),
+  );
+  return candidates.length === 1 ? candidates[0].Key : undefined;
+}
+
+/**
  * Reads only the limits and the extent of the history.
  * @param {string} prefix
  */

@@ -170,10 +170,10 @@ async def test_restore_does_not_list_a_move(site: Site) -> None:
 async def test_limits_are_named_before_anything_is_sent(site: Site, tmp_path: Path) -> None:
     tab = site.tab
     await site.write(dict.fromkeys("xyz", "one"))
-    (tmp_path / "large").write_bytes(bytes(600 * 1024))
+    (tmp_path / "large").write_bytes(bytes(512 * 1024 + 1))
     await site.open("x")
     await tab.choose("#file", tmp_path / "large")
-    await site.wait_for_text("large is 600.0 KiB; the limit for a value is 512.0 KiB")
+    await site.wait_for_text("large is 524,289 bytes; the limit for a value is 524,288 bytes")
     assert await site.typed() == "one"
     await tab.type("#flags", str(2**64))
     await tab.click("#save")

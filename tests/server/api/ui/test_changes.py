@@ -34,7 +34,7 @@ async def test_write_is_shown_as_text_and_undone_with_flags_and_ttls(site: Site)
     await site.wait_for_text("This will restore 2 keys and delete 1 key")
     await site.wait_for_text("The TTL changed from 1h0m0s to none.")
     assert markup in await tab.texts("#review-keys .removed")
-    assert await tab.run("document.querySelector('main img, dialog img')") is None
+    assert await tab.run("document.querySelector('main img, dialog[open] img')") is None
     assert await tab.run("document.documentElement.scrollWidth <= 320")
     await tab.click("#review-do")
     await site.wait_for_text("Restored 2 keys and deleted 1 key.")
@@ -60,6 +60,15 @@ async def test_conflict_needs_a_choice(site: Site, choice: str, expected: str) -
     await site.tab.click("#review-do")
     await site.wait_for_text("Restored")
     assert await site.values("a b") == [expected, "old"]
+
+
+@pytest.mark.gate
+async def test_open_key_of_a_review_stays_open_when_more_are_shown(site: Site) -> None:
+    await review(site, await site.write({f"{number:02}": f"v{number}" for number in range(51)}))
+    await site.tab.click("#review-keys details:nth-child(2) summary")
+    await site.tab.click("[aria-label='Show more (1 hidden)']")
+    await site.tab.until("document.querySelectorAll('#review-keys details').length === 51")
+    assert await site.tab.texts("#review-keys .added") == ["1", "v1"]
 
 
 async def test_change_just_before_the_write_is_not_overwritten(site: Site) -> None:
@@ -281,6 +290,46 @@ async def test_values_are_searched(site: Site) -> None:
     await site.wait_for_text("Found in 1 value.")
     assert await site.tab.texts("#keys a > *") == ["a/b", "host=<b>DB.1</b>", "line 2"]
     assert await site.tab.texts("#keys mark, #folder-delete") == ["DB.1"]
+
+
+async def test_search_results_follow_a_save_and_a_delete(site: Site) -> None:
+    tab = site.tab
+    await site.write({"a/x": "needle one", "b/x": "needle two"})
+    await site.open()
+    await tab.click("#in-values")
+    await tab.type("#filter", "needle")
+    await tab.click("#keys a[href$='a/x']")
+    await tab.until("document.getElementById('value').value === 'needle one'")
+    for value in ("hay", "more hay"):
+        await tab.type("#value", value)
+        await site.save()
+        await site.wait_for_text("Found in 1 value.")
+    await tab.click("#keys a[href$='b/x']")
+    await tab.until("document.getElementById('value').value === 'needle two'")
+    tab.accepts_dialogs = True
+    await tab.click("#delete")
+    await site.wait_for_text("Found in 0 values.")
+
+
+@pytest.mark.gate
+async def test_filter_of_changes_states_its_reach_and_outlasts_errors(site: Site) -> None:
+    tab = site.tab
+    for name in ("first", *range(100)):
+        await site.put(f"{name}", "")
+    await tab.open(f"{site.url}/ui/#changes/{site.prefix}?fold=false")
+    await site.wait_for_text("Show older")
+    await tab.type("#changes-author", "half typed")
+    await tab.type("#page-filter", "/first")
+    await site.wait_for_text("searches only the names listed in 100 changes")
+    await tab.run("import('./freshness.js').then(({ renew }) => renew())")
+    assert await tab.run("document.getElementById('changes-author').value") == "half typed"
+    await tab.click("[aria-label='Show older']")
+    await site.wait_for_text(f"{site.prefix}first")
+    assert await tab.texts("#page-body .callout") == []
+    for prefix, text in (("a//b", "Invalid key"), (f"{site.prefix}fir", f"{site.prefix}first")):
+        await tab.type("#page-filter", prefix)
+        await tab.enter()
+        await site.wait_for_text(text)
 
 
 @pytest.mark.parametrize(

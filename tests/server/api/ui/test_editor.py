@@ -173,6 +173,10 @@ async def test_ctrl_z_restores_edits_but_never_another_keys_value(site: Site) ->
     await site.tab.type("#value", "mine")
     await site.put("x", "theirs")
     await site.tab.click("#take")
+    assert "Replace your unsaved changes" in await site.tab.next_dialog()
+    assert await site.typed() == "mine"
+    site.tab.accepts_dialogs = True
+    await site.tab.click("#take")
     assert await site.typed() == "theirs"
     await site.tab.click("#value")
     await site.tab.press("z", 90, modifiers=2)
@@ -216,6 +220,7 @@ async def test_concurrent_change_is_shown_next_to_unsaved_edits(site: Site) -> N
 
     await site.tab.type("#value", "mine again")
     await site.put("x", "theirs again")
+    site.tab.accepts_dialogs = True
     await site.tab.click("#take")
     assert await site.typed() == "theirs again"
     assert await site.tab.run("document.getElementById('save').disabled")
@@ -315,6 +320,17 @@ async def test_new_key_can_have_a_ttl(site: Site) -> None:
     entry = await site.entry("y")
     assert entry is not None
     assert entry["TTL"] == "24h30m0s"
+
+
+async def test_enter_in_the_name_of_a_new_key_saves_only_with_a_value(site: Site) -> None:
+    await site.tab.open(f"{site.url}/ui/#/{site.prefix}?new")
+    await site.tab.type("#key", f"{site.prefix}x")
+    await site.tab.enter()
+    await site.tab.call("Input.insertText", text="one")
+    await site.tab.click("#key")
+    await site.tab.enter()
+    await site.wait_for_text("Saved.")
+    assert await site.value("x") == "one"
 
 
 @pytest.mark.gate
@@ -505,6 +521,34 @@ async def test_long_line_does_not_freeze_the_page(site: Site, key: str, text: st
     await site.put(key, text)
     await site.open(key)
     await site.wait_for_text("Invalid")
+
+
+async def test_typing_over_several_lines_violates_no_security_policy(site: Site) -> None:
+    tab = site.tab
+    await site.put("a.json", '{"a": 1,\n"b": 2,\n"c": 3}')
+    await site.open("a.json")
+    await tab.click("#value")
+    await tab.press("Home", 36, modifiers=2)
+    await tab.press("ArrowDown", 40, modifiers=8)
+    await tab.press("{", 219, "{")
+    await tab.press("ArrowDown", 40, modifiers=8)
+    await tab.call("Input.imeSetComposition", text="k", selectionStart=1, selectionEnd=1)
+    await tab.call("Input.insertText", text='"ü')
+    await tab.until("""document.getElementById('value').value === '{"üc": 3}'""")
+    assert tab.problems == []
+
+
+@pytest.mark.gate
+async def test_valid_yaml_is_not_reported_as_invalid_for_its_size(site: Site) -> None:
+    defaults = "".join(f"  k{number}: 1\n" for number in range(60))
+    entries = "".join(f"e{number}: {{<<: *d}}\n" for number in range(300))
+    for key, text, message in (
+        ("merged.yaml", f"d: &d\n{defaults}{entries}", "Valid YAML"),
+        ("deep.yaml", "[" * 200 + "]" * 200, "Too complex to validate"),
+    ):
+        await site.put(key, text)
+        await site.open(key)
+        await site.wait_for_text(message)
 
 
 _FAINT_TEXTS = """(() => {

@@ -192,7 +192,17 @@ async def test_dialogs_close_with_their_token_unless_they_have_edits(site: Site)
         await call(site, "DELETE", f"acl/token/{token['AccessorID']}")
         await site.wait_for_text("Your token has expired or was deleted.")
         shown = "[...document.querySelectorAll('dialog[open]')].map(({ id }) => id)"
-        assert await tab.run(shown) == remaining
+        assert await tab.run(shown) == ["sign-in", *remaining]
+
+    await tab.press("Escape", 27)
+    await tab.click("#anonymous")
+    assert await tab.next_dialog() == "Discard unsaved changes to this policy?"
+    await tab.type("#token", MANAGEMENT)
+    await tab.enter()
+    await tab.click("#acl-save")
+    await tab.wait_for_text("Saved the policy")
+    assert (await call(site, "GET", f"acl/policy/{policy['ID']}"))["Rules"] == "# edited"
+    assert tab.dialogs.empty()
 
 
 async def expire_during_an_edit(site: Site) -> None:

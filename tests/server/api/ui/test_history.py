@@ -69,3 +69,55 @@ async def test_erasing_follows_a_move_and_names_a_copy(site: Site) -> None:
     assert "moved from or to" in await tab.dialogs.get()
     assert f"still in the current value of {site.prefix}spare." in await tab.dialogs.get()
     await tab.wait_for_text(f"Erased the earlier values of {site.prefix}new, {site.prefix}old.")
+
+
+@pytest.mark.gate
+async def test_erasing_states_that_the_current_value_stays(site: Site) -> None:
+    tab = site.tab
+    tab.accepts_dialogs = True
+    for key, values, message in (
+        ("restored", ("good value", "hunter4", "good value"), "stays, and equals or contains"),
+        ("leaked", ("fine value", "hunter5"), "stays. If it is the secret, overwrite"),
+    ):
+        for value in values:
+            await site.put(key, value)
+        await site.open(key)
+        await tab.run("document.getElementById('past').open = true")
+        await tab.click("#purge")
+        assert "The current value stays." in await tab.next_dialog()
+        await tab.wait_for_text(f"{site.prefix}{key}. The current value {message}")
+        assert tab.dialogs.empty()
+
+
+@pytest.mark.gate
+async def test_old_name_links_to_the_new_one_and_drops_an_erased_value(site: Site) -> None:
+    tab, link = site.tab, f"#news a[href='#/{site.prefix}new/b']"
+    await site.write({"old/a": "hunter6", "old/b": "hunter6"})
+    await site.open("old/b")
+    await site.put("new/", "", f"move={site.prefix}old/&recurse")
+    await tab.until(f'document.querySelector("{link}")')
+    await tab.open("about:blank")
+    await site.open("old/b")
+    await tab.until(f'document.querySelector("{link}")')
+    assert await site.typed() == "hunter6"
+    await site.put("new/b", "safe")
+    await site.nodes.session.delete(f"{site.url}/history/{site.prefix}new/b")
+    await tab.until("document.getElementById('value').value === ''")
+    await site.open("old/b")
+    await tab.click(link)
+    await tab.until("document.getElementById('value').value === 'safe'")
+
+
+async def test_revision_is_loaded_although_a_later_read_overtakes_it(site: Site) -> None:
+    tab = site.tab
+    for value in ("one", "two"):
+        await site.put("x", value)
+    await site.open("x")
+    await tab.click("#past summary")
+    await tab.until("document.querySelector('#revisions li')")
+    await site.hold("path.includes('?history') && window.event?.type === 'click'")
+    await tab.click("#revisions li:last-child .writes")
+    await tab.until("window.go")
+    await tab.run("import('./freshness.js').then(({ renew }) => renew())")
+    await tab.run("window.go()")
+    await tab.until("document.getElementById('value').value === 'one'")

@@ -6,6 +6,7 @@ import pytest
 from aiohttp import web
 
 from tests.server.api.ui.browser import Browser
+from tests.server.api.ui.registrations import register
 from tests.server.api.ui.sites import Site
 from tests.support.ports import free_ports
 from tests.support.processes import running_cluster
@@ -26,6 +27,24 @@ async def test_controls_fit_the_viewport(site: Site, width: int) -> None:
     assert outside == []
     assert await site.tab.run("document.documentElement.scrollWidth <= innerWidth")
     await site.save()
+
+
+@pytest.mark.gate
+async def test_restore_list_fits_its_panel(site: Site) -> None:
+    await site.put("kept", "")
+    for name in "abcdef":
+        for value in ("", None):
+            await site.write({f"a-rather-long-name/{name}": value})
+    await site.open()
+    await site.tab.click("#deleted")
+    await site.wait_for_text("6 deleted keys.")
+    for size in ((960, 640), (900, 700), (1280, 640)):
+        await site.tab.set_viewport(*size)
+        assert await site.tab.run("""[...document.querySelectorAll('.browser, #deletes-list')]
+          .every((each) => each.scrollWidth <= each.clientWidth)
+          && document.getElementById('deleted').getBoundingClientRect().bottom
+            < document.querySelector('.browser').getBoundingClientRect().bottom
+        """), size
 
 
 @pytest.mark.gate
@@ -221,7 +240,22 @@ async def test_leadership_transfer_member_failure_and_quorum_loss(
             "document.getElementById('health').textContent === '2 of 3 members reachable'"
         )
 
+        site = Site(tab, cluster, "")
+        for name in "abcde":
+            await register(site, "host", name, "critical")
+        await cluster.session.put(f"{url}/quotas/x?keys=1")
+        await tab.click("#problems summary")
+        for text in ("Quota: 'x' is full", "Service e is down"):
+            await tab.wait_for_text(text)
+        problems = [text.split()[0] for text in await tab.texts("#problems a")]
+        assert "kvnode-2 is unreachable" in (await tab.texts("#problems a"))[0]
+        assert problems[-5:] == ["Service"] * 5
+        labels = """[...document.querySelectorAll('main :is(.badge:not(.role), [href^="#services/"].stored)')]
+          .map((each) => getComputedStyle(each, '::after').content.includes('last known'))"""
+        assert not any(await tab.run(labels))
+
         cluster.nodes[1].kill()
+        await tab.until(f"{labels}.every(Boolean)")
         await tab.open("about:blank")
         await tab.open(f"{url}/ui/#/x")
         await tab.until("document.getElementById('waiting').checkVisibility()")

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from pathlib import Path
 from urllib.parse import quote
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from tests.server.api.ui.picture import picture, send_requests
 from tests.server.api.ui.registrations import call, register
 from tests.server.api.ui.sites import Site
+from tests.support.processes import running_cluster
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
@@ -213,6 +215,42 @@ async def test_usage_shows_the_quotas_of_deeper_folders(site: Site) -> None:
         assert response.status == 200
 
 
+@pytest.mark.gate
+async def test_usage_marks_full_quotas_and_reloads_when_the_node_returns(
+    site: Site, tmp_path: Path
+) -> None:
+    async with running_cluster(tmp_path, 1) as site.nodes:
+        await site.nodes.ready()
+        for folder, keys in (("a/", 1), ("b/", 100)):
+            await site.put(f"{folder}x", "")
+            await site.nodes.session.put(f"{site.url}/quotas/{site.prefix}{folder}?keys={keys}")
+        await site.tab.open(f"{site.url}/ui/#usage")
+        await site.wait_for_text("Other quotas")
+        site.nodes.nodes[0].kill()
+        await site.tab.click("#refresh")
+        await site.tab.until("document.getElementById('page-problem').innerText")
+        site.nodes.nodes[0].start()
+        await site.tab.until("!document.body.innerText.includes('unreachable')")
+        for text in ("Keys: 2", "Addresses on all members", "1 key full"):
+            await site.wait_for_text(text)
+        assert await site.tab.texts("#page .badge") == ["full"]
+        await site.tab.open("about:blank")
+
+
+@pytest.mark.gate
+async def test_maintenance_is_not_shown_as_a_failure(site: Site) -> None:
+    tab, agent = site.tab, f"{site.url}/v1/agent/service"
+    await site.nodes.session.put(f"{agent}/register", json={"Name": "drained"})
+    await site.nodes.session.put(f"{agent}/maintenance/drained?enable=true")
+    await tab.open(f"{site.url}/ui/")
+    await tab.wait_for_text("Service drained has 1 of 1 in maintenance")
+    assert await tab.texts("main .critical") == []
+    await tab.click("#problems a[href='#services/drained']")
+    await tab.until("document.querySelector('.checks')")
+    assert await tab.texts("#page .badge") == ["1 of 1 in maintenance", "maintenance"]
+    await site.nodes.session.put(f"{agent}/deregister/drained")
+
+
 async def test_snapshot_can_be_downloaded(site: Site) -> None:
     await site.tab.open(f"{site.url}/ui/#cluster")
     await site.tab.call("Page.setDownloadBehavior", behavior="deny")
@@ -250,7 +288,12 @@ async def test_lock_shows_the_number_of_its_waiters(site: Site) -> None:
     waiting = asyncio.create_task(put(f"kv/{site.prefix}a?acquire={waiter}&queue=60s"))
     await until(is_queued)
     await site.tab.open(f"{site.url}/ui/#locks")
-    for text in ("1 waiting", "held for at least", "127.0.0.1 via"):
+    for text in (
+        "1 waiting",
+        "held for at least",
+        "127.0.0.1 via",
+        f"may be waiting for {site.prefix}a",
+    ):
         await site.wait_for_text(text)
     for session in (waiter, holder):
         await put(f"session/destroy/{session}")

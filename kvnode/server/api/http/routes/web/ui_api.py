@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from kvnode.common.net.api_error import ApiError
-from kvnode.common.net.documents.usage import describe_if_full
+from kvnode.common.net.documents.usage import describe_if_full, fullness
 from kvnode.server.api.http.context import HttpContext
 from kvnode.server.api.http.listing.json_stream import Document, Items, never_reused
 from kvnode.server.api.http.messages import JSON_TYPE, Response, dump_json
@@ -31,6 +31,7 @@ from kvnode.server.core.acl.permissions import Permission
 from kvnode.server.core.acl.rules import NAMED, UNNAMED, Access
 from kvnode.server.core.store.encoding.catalog import (
     CRITICAL,
+    MAINTENANCE,
     PASSING,
     WARNING,
     affects_services,
@@ -49,7 +50,8 @@ NAMES_MAX: Final = 200
 """Keys or permissions per request."""
 PREVIEW_BYTES: Final = 120
 
-_STATUSES: Final = (PASSING, WARNING, CRITICAL)
+_STATUSES: Final = (PASSING, WARNING, CRITICAL, MAINTENANCE)
+"""Later ones take precedence. Maintenance explains the failures of other checks."""
 _ACCESS: Final = {"read": Access.READ, "write": Access.WRITE}
 _SCOPES: Final[dict[str, Callable[[Authorizer, str, Access, bytes], bool]]] = {
     "one": Authorizer.allows,
@@ -179,12 +181,14 @@ def lock_delays(context: HttpContext, request: Request) -> Read:
 def full_quotas(request: Request) -> Read:
     """Describe the quotas that are full or nearly so (internal to the web UI)."""
 
-    def read(view: View) -> tuple[int, Items]:
-        return view.meta.data_index, Items(
-            describe_if_full(each) or None for each in each_quota(view)
-        )
+    def each(view: View) -> _Summary:
+        for quota in each_quota(view):
+            state, text = fullness(quota)[0], describe_if_full(quota)
+            yield (
+                {"Prefix": quota["Prefix"], "State": state, "Description": text} if state else None
+            )
 
-    document = Document("full-quotas", read)
+    document = Document("full-quotas", lambda view: (view.meta.data_index, Items(each(view))))
     return Read(request.options.validated(), lambda *_: Listing(document))
 
 
@@ -253,7 +257,8 @@ class _Health:
                 and (check.service_id or affects_services(check.node, check.check_id))
             ):
                 owner = fold(check.node, check.service_id)
-                rank = _STATUSES.index(WARNING if check.status == WARNING else CRITICAL)
+                failure = MAINTENANCE if check.type == MAINTENANCE else CRITICAL
+                rank = _STATUSES.index(WARNING if check.status == WARNING else failure)
                 self._worst[owner] = max(rank, self._worst.get(owner, 0))
             yield None
 
