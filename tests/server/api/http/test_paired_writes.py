@@ -1,5 +1,7 @@
 """``/v1/txn?then-destroy`` ends a session, unless it holds a key or the caller may not destroy it."""
 
+import uuid
+
 import pytest
 
 from tests.support.balanced import ACLS, Balanced
@@ -38,3 +40,15 @@ async def test_session_ends_only_after_a_permitted_release(
         assert bool(await owner.get(f"session/info/{session}")) != is_destroyed
         successor = (await owner.put("session/create")).json["ID"]
         assert (await owner.put(f"kv/lock?acquire={successor}")).json == (status == 200)
+
+
+@pytest.mark.parametrize(
+    ("blocked", "is_destroyed"),
+    [("/v1/session", False), ("/v1/session/destroy/", False), ("/v1/session/list", True)],
+)
+async def test_session_is_spared_if_its_destruction_is_blocked(start, blocked, is_destroyed):
+    node = await start(http_block_endpoints=(blocked,))
+    body = '[{"KV": {"Verb": "delete", "Key": "lock"}}]'
+    response = await node.request("PUT", f"/v1/txn?then-destroy={uuid.uuid4()}", body)
+    assert response.status == 200
+    assert ("x-kvnode-session-destroyed" in response.headers) == is_destroyed

@@ -316,7 +316,7 @@ class _TxnBuilder:
             written = partial(_written, encoder)
             if reads:
                 return Write(command, written, large_result=self._large_result(encoder, body_bytes))
-            return Write(command, written, companion=_destruction(options))
+            return Write(command, written, companion=_destruction(options, self._settings))
         evaluate = partial(self._evaluate, encoder)
         return Read(options.fresh() if self._writes else options.validated(), evaluate)
 
@@ -349,12 +349,14 @@ class _TxnBuilder:
         return _response(head, encoder.body(store.evaluate(command), tail))
 
 
-def _destruction(options: QueryOptions) -> Write | None:
+def _destruction(options: QueryOptions, settings: HttpSettings) -> Write | None:
     """Return the write for ``?then-destroy``. It spares a session with keys, so it starts no lock-delay."""
     if not _THEN_DESTROY.is_given(options):
         return None
-    command = SessionDestroy(session_in_query(options, _THEN_DESTROY.name), if_no_keys=True)
-    return Write(command, _destroyed)
+    session = session_in_query(options, _THEN_DESTROY.name)
+    if f"/v1/session/destroy/{session}".startswith(settings.http_block_endpoints):
+        return None
+    return Write(SessionDestroy(session, if_no_keys=True), _destroyed)
 
 
 def _destroyed(result: Result) -> Response:
