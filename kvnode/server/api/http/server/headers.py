@@ -155,13 +155,14 @@ class RequestHead:
 
 
 def _line_size(raw: bytes, line: RequestLine) -> int:
-    read = line.found.read
-    size = 380 + 3 * len(raw) + len(line.found.advice_head)
-    return size if read is None else size + read.reusable_bytes
+    found = line.found
+    size = 380 + 2 * (len(raw) + len(found.rest)) + 4 * len(line.secret) + len(found.advice_head)
+    return size if found.read is None else size + found.read.reusable_bytes
 
 
 def _block_size(block: bytes, headers: ParsedHeaders) -> int:
-    return 600 + 3 * len(block) + 160 * len(headers.fields)
+    # One wide character makes a string use 4 bytes for each, and the secret is a second string.
+    return 600 + (3 if block.isascii() else 9) * len(block) + 160 * len(headers.fields)
 
 
 class _Fields:

@@ -1,9 +1,11 @@
 """Both servers treat every request head alike, because one parser decides."""
 
+import tracemalloc
+
 import pytest
 
 from kvnode.server.api.http.messages import Response
-from kvnode.server.api.http.router import Router
+from kvnode.server.api.http.router import Route, Router
 from kvnode.server.api.http.server.headers import HeadParser, RequestHead
 from tests.server.api.http.server.raw_http import request, talk
 from tests.support.http.wire import read_response
@@ -131,6 +133,30 @@ def test_requests_that_differ_in_their_trace_share_their_parsed_headers() -> Non
 )
 def test_malformed_trace_header_is_rejected_like_any_other(lines: bytes) -> None:
     assert isinstance(parse(b"Host: a\r\n%b\r\n" % lines), Response)
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(
+    ("target", "header"),
+    [
+        (b"%41" + b"a" * 2000, b"A: b"),
+        (b"a?token=%F0%9F%98%80" + b"a" * 2000, b"A: b"),
+        (b"a", "Authorization: Bearer \N{GRINNING FACE}".encode() + b"a" * 1000),
+    ],
+    ids=["escaped path", "wide token", "wide header"],
+)
+def test_caches_do_not_underestimate_their_memory(target: bytes, header: bytes) -> None:
+    parser = HeadParser(Router([Route("PUT", "/v1/kv/", lambda _: Response(200, b""))]))
+    tracemalloc.start()
+    try:
+        for number in [*range(50)] * 2:
+            line = b"PUT /v1/kv/%d%b HTTP/1.1" % (number, target)
+            head = parser.parse(line, b"Host: %d\r\n%b\r\n\r\n" % (number, header))
+            parser.offer(head.line)
+        used, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert used <= 1.1 * (parser._lines.size + parser._blocks.size)
 
 
 BODIES = {
