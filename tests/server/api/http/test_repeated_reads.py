@@ -1,4 +1,4 @@
-"""A node that caches request lines and keys responds exactly like one that caches nothing."""
+"""A read from the caches of request lines and keys equals one that uses neither."""
 
 import random
 
@@ -23,34 +23,17 @@ HEADERS = ({}, {}, {}, {"X-Consul-Namespace": "other"}, {"X-Consul-Namespace": "
 COMPARED = ("x-consul-index", "content-type", "x-kvnode-error", "x-kvnode-denied", "x-kvnode-ttl")
 
 
-class Pair:
-    """Two clusters that get the same requests. The second reuses no operation and no result."""
+async def set_token(node, rng, secret, rules, **fields):
+    name = f"policy-{rng.getrandbits(32)}"
+    token = {"AccessorID": "f" + secret[1:], "SecretID": secret, "Policies": [{"Name": name}]}
+    await node.request("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+    await node.request_json("PUT", "/v1/acl/policy", {"Name": name, "Rules": rules})
+    await node.request_json("PUT", "/v1/acl/token", token | fields)
 
-    def __init__(self, cached, plain):
-        self.nodes = self.cached, self.plain = cached, plain
-        self.policies = {}
-        self.archives = []
 
-    async def write(self, method, target, body=""):
-        responses = [await node.request(method, target, body) for node in self.nodes]
-        assert responses[0].status == responses[1].status, target
-
-    async def set_token(self, secret, rules, **fields):
-        name = f"policy-{len(self.policies)}"
-        self.policies[name] = rules
-        token = {"AccessorID": "f" + secret[1:], "SecretID": secret, "Policies": [{"Name": name}]}
-        await self.write("DELETE", f"/v1/acl/token/{token['AccessorID']}")
-        for node in self.nodes:
-            await node.request_json("PUT", "/v1/acl/policy", {"Name": name, "Rules": rules})
-            await node.request_json("PUT", "/v1/acl/token", token | fields)
-
-    async def read(self, target, headers, secret):
-        self.plain.replica.store.cache.clear()
-        seen = []
-        for node in self.nodes:
-            response = await node.request("GET", target, headers=headers, token=secret)
-            seen.append((response.outcome, [response.headers.get(name) for name in COMPARED]))
-        assert seen[0] == seen[1], (target, headers, secret)
+async def read(node, target, headers, secret):
+    response = await node.request("GET", target, headers=headers, token=secret)
+    return response.outcome, [response.headers.get(name) for name in COMPARED]
 
 
 def draw_rules(rng):
@@ -62,62 +45,69 @@ def draw_rules(rng):
     )
 
 
-async def change(pair, rng, kind):
+async def change(node, rng, kind, archive):
     key, secret = rng.choice(KEYS), rng.choice(SECRETS)
     match kind:
         case "put":
-            await pair.write("PUT", f"/v1/kv/{key}{rng.choice(('', '?ttl=1h'))}", str(rng.random()))
+            target = f"/v1/kv/{key}{rng.choice(('', '?ttl=1h'))}"
+            await node.request_json("PUT", target, rng.random())
         case "delete":
-            await pair.write("DELETE", f"/v1/kv/{key}")
+            await node.request_json("DELETE", f"/v1/kv/{key}")
         case "tree":
-            await pair.write("DELETE", "/v1/kv/a/?recurse")
+            await node.request_json("DELETE", "/v1/kv/a/?recurse")
         case "move":
-            await pair.write("PUT", f"/v1/kv/{key}?move={rng.choice(KEYS)}&overwrite")
+            await node.request("PUT", f"/v1/kv/{key}?move={rng.choice(KEYS)}&overwrite")
         case "purge":
-            await pair.write("DELETE", f"/history/{key}")
+            await node.request("DELETE", f"/history/{key}")
         case "check":
             check = {"Name": "up", "ServiceID": "web", "Status": rng.choice(("passing", "warning"))}
             entry = {"Node": "n", "Address": "a", "Service": {"Service": "web"}, "Check": check}
-            for node in pair.nodes:
-                await node.request_json("PUT", "/v1/catalog/register", entry)
+            await node.request_json("PUT", "/v1/catalog/register", entry)
         case "rules":
-            await pair.set_token(secret, draw_rules(rng))
+            await set_token(node, rng, secret, draw_rules(rng))
         case "expiry":
-            await pair.set_token(secret, 'key_prefix "" { policy = "read" }', ExpirationTTL="1m")
-            await compare_reads(pair, rng, secret)
-            for node in pair.nodes:
-                node.replica.pass_time(62)
-            await compare_reads(pair, rng, secret)
+            rules = 'key_prefix "" { policy = "read" }'
+            await set_token(node, rng, secret, rules, ExpirationTTL="1m")
+            await compare_reads(node, rng, secret)
+            node.replica.pass_time(62)
+            await compare_reads(node, rng, secret)
         case "restore":
-            for node, archive in zip(pair.nodes, pair.archives, strict=True):
-                assert (await node.request("PUT", "/v1/snapshot", archive)).status == 200
+            assert (await node.request("PUT", "/v1/snapshot", archive)).status == 200
         case "leader":
             for error in (NoLeader(), None):
-                for node in pair.nodes:
-                    node.replica.read_error = error
-                await compare_reads(pair, rng)
+                node.replica.read_error = error
+                await compare_reads(node, rng)
 
 
-async def compare_reads(pair, rng, *secrets):
-    for target in rng.sample(READS, 12):
-        headers = rng.choice(HEADERS) | {"traceparent": str(rng.random())}
-        await pair.read(target, headers, rng.choice(secrets or (MANAGEMENT, "", *SECRETS)))
+async def compare_reads(node, rng, *secrets):
+    """Compare reads with those of a new request line on an empty cache. Then fill the cache again."""
+    secrets = secrets or (MANAGEMENT, "", *SECRETS)
+    requests = [
+        (target, rng.choice(HEADERS) | {"traceparent": str(rng.random())}, rng.choice(secrets))
+        for target in rng.sample(READS, 12)
+    ]
+    responses = [await read(node, *request) for request in requests]
+    for (target, headers, secret), cached in zip(requests, responses, strict=True):
+        node.replica.store.cache.clear()
+        new_target = f"{target}{'&' if '?' in target else '?'}unique={rng.getrandbits(64)}"
+        assert cached == await read(node, new_target, headers, secret), (target, headers, secret)
+    for request in requests + [(target, {}, MANAGEMENT) for target in READS[:12:3] * 2]:
+        await read(node, *request)
 
 
 async def compare(start, seed):
-    rng = random.Random(seed)
-    pair = Pair(await start(acls=True), await start(acls=True, fast_path=False))
+    # One node serves both sides, because timers would give two clusters different indexes.
+    rng, node = random.Random(seed), await start(acls=True)
     for key in KEYS:
-        await pair.write("PUT", f"/v1/kv/{key}", "first")
+        await node.request_json("PUT", f"/v1/kv/{key}", "first")
     for secret in SECRETS:
-        await pair.set_token(secret, draw_rules(rng))
-    pair.archives = [(await node.request("GET", "/v1/snapshot")).body for node in pair.nodes]
+        await set_token(node, rng, secret, draw_rules(rng))
+    archive = (await node.request("GET", "/v1/snapshot")).body
+    await compare_reads(node, rng)
     kinds = ["put", "delete", "tree", "move", "purge", "check", "rules", "leader"] + ["put"] * 3
     for kind in rng.sample(kinds, len(kinds)) + rng.sample(["expiry", "restore", "put"], 3):
-        for target in READS[:12:3] * 2:
-            await pair.read(target, {}, MANAGEMENT)
-        await change(pair, rng, kind)
-        await compare_reads(pair, rng)
+        await change(node, rng, kind, archive)
+        await compare_reads(node, rng)
 
 
 @pytest.mark.slow
