@@ -152,6 +152,15 @@ async def test_overwritten_value_leaves_the_cache_without_another_read(node):
     assert (keys.get(b"a"), keys.size) == (None, 0)
 
 
+@pytest.mark.real_time
+async def test_restore_empties_the_cache_of_keys(node):
+    archive = (await node.request("GET", "/v1/snapshot")).body
+    await node.request("PUT", "/v1/kv/a", "1")
+    assert [(await node.request("GET", "/v1/kv/a")).status for _ in range(2)] == [200, 200]
+    assert (await node.request("PUT", "/v1/snapshot", archive)).status == 200
+    assert (await node.request("GET", "/v1/kv/a")).status == 404
+
+
 async def test_repeated_reads_count_toward_the_rate_limit(start):
     node = await start(client_requests_mode="enforcing", client_reads_per_s=0.5)
     statuses = [(await node.request("GET", "/v1/kv/a")).status for _ in range(6)]
