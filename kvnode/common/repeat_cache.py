@@ -4,7 +4,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final, final
 
-_BYTES_PER_MARK: Final = 128
+_BYTES_PER_MARK: Final = 64
 _MARKS_PER_OFFER: Final = 4
 """The marks are cleared before more than a quarter of them can be in use."""
 _ENTRY_SHARE: Final = 64
@@ -29,7 +29,7 @@ class RepeatCache[T]:
         self._size_of = size_of
         self._values: dict[bytes, T] = {}
         self._marks = bytearray(bytes_max // _BYTES_PER_MARK)
-        self._offers = 0
+        self._first_offers = 0
 
     def get(self, key: bytes) -> T | None:
         """Return the cached value, or None."""
@@ -60,15 +60,15 @@ class RepeatCache[T]:
 
     def _is_repeated(self, key: bytes) -> bool:
         count = len(self._marks)
-        self._offers += 1
-        if self._offers * _MARKS_PER_OFFER > count:
-            self._marks, self._offers = bytearray(count), 0
         code = hash(key) & 0xFFFF_FFFF_FFFF
         at, mark = (code >> 8) % count, (code & 0xFF) or 1
         found = self._marks[at]
-        # A mark is never overwritten. Otherwise two alternating keys could keep each other out forever.
-        if not found:
-            self._marks[at] = mark
-        elif found == mark:
+        if found == mark:
             self._marks[at] = 0
-        return found == mark
+            return True
+        self._first_offers += 1
+        if self._first_offers * _MARKS_PER_OFFER > count:
+            self._marks, self._first_offers = bytearray(count), 0
+        elif not found:  # otherwise two alternating keys could keep each other out forever
+            self._marks[at] = mark
+        return False

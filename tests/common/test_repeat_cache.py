@@ -40,6 +40,12 @@ def test_every_key_of_a_loop_is_cached_although_marks_collide():
     assert all(cache.get(key) for key in keys)
 
 
+def test_loop_that_fills_the_cache_is_admitted_in_its_second_pass():
+    cache, keys = new_cache(), [b"%d" % number for number in range(3000)]
+    offer_all(cache, keys * 2, b"x" * 300)
+    assert sum(cache.get(key) is not None for key in keys) > 2400
+
+
 def test_oldest_entries_are_evicted_at_the_limit():
     cache = new_cache()
     for number in range(200):

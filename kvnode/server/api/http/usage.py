@@ -4,6 +4,8 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final, NamedTuple, final
 
+from kvnode.server.core.store.encoding.records import named
+
 WINDOW_S: Final = 10.0
 """Rates are averaged over the current window and the previous one."""
 READS: Final = 0
@@ -91,7 +93,7 @@ class Usage:
         if len(self.samples) == _SAMPLES_MAX:
             del self.samples[0]
         key = key[:SAMPLED_KEY_BYTES_MAX]
-        self.samples.append(Sample(self.window, self._unsampled_cost, route, key))
+        self.samples.append(named(Sample, (self.window, self._unsampled_cost, route, key)))
         self._unsampled_cost %= _COST_PER_SAMPLE
         self._sampled_window = self.window
 

@@ -6,7 +6,7 @@ the raw value, and the status reports the outcome. Their parameters are declared
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, final
 
 from kvnode.common.gocompat.go_text import format_duration, quote
 from kvnode.common.net.api_error import ApiError
@@ -208,7 +208,7 @@ def parse_decoded(
     plain = _PLAIN.get(raw_query)
     if plain is not None and 0 < len(key) <= settings.key_bytes_max:  # the common case
         if method == "GET":
-            return Read(plain, _reader(key, v1, not v1, None), None, v1, _READ_BYTES + len(key))
+            return Read(plain, _KeyReader(key, v1, not v1, None), None, v1, _READ_BYTES + len(key))
         if method == "PUT" and not raw_query:
             return _write(named(KvSet, (key, body, 0, None)), v1)
     options = parse_options(raw_query).validated()
@@ -259,7 +259,7 @@ def _parse_get(v1: bool, key: bytes, options: QueryOptions) -> Read:
     raw = not v1 or RAW.is_given(options)
     return Read(
         options,
-        _reader(key, v1, raw, kv_parameters.parse_moment(AS_OF, options)),
+        _KeyReader(key, v1, raw, kv_parameters.parse_moment(AS_OF, options)),
         _watch(key, options, is_list=False) if v1 and options.index else None,
         v1,
         0 if past else _READ_BYTES + len(key) + size_of(options),
@@ -346,26 +346,25 @@ def _has_changed(
     return Listing(PrefixIndexQuery(key), store=store) if changed is None else changed
 
 
-def _reader(
-    key: bytes, v1: bool, raw: bool, as_of: Moment | None
-) -> Callable[[ReadableStore, ReadView, QueryOptions], ReadResult]:
-    """Return the read function. Like ``_write``, it uses a lambda: compiled, ``partial`` is 3 times
-    slower.
-    """
-    return lambda store, _view, options: _read_key(key, v1, raw, as_of, store, options)
+@final
+class _KeyReader:
+    """Reads one key. It takes less memory than a closure, which matters because cached lines retain it."""
+
+    __slots__ = ("_as_of", "_key", "_raw", "_v1")
+
+    def __init__(self, key: bytes, v1: bool, raw: bool, as_of: Moment | None) -> None:
+        """With ``raw``, the result has only the value."""
+        self._key, self._v1, self._raw, self._as_of = key, v1, raw, as_of
+
+    def __call__(self, store: ReadableStore, _view: ReadView, options: QueryOptions) -> ReadResult:
+        if self._as_of is not None:
+            return _read_past_key(self._key, self._v1, self._raw, self._as_of, store, options)
+        return _read_key(self._key, self._v1, self._raw, store, options)
 
 
 def _read_key(
-    key: bytes,
-    v1: bool,
-    raw: bool,
-    as_of: Moment | None,
-    store: ReadableStore,
-    options: QueryOptions,
+    key: bytes, v1: bool, raw: bool, store: ReadableStore, options: QueryOptions
 ) -> ReadResult:
-    """Read one key. With ``raw``, return only its value."""
-    if as_of is not None:
-        return _read_past_key(key, v1, raw, as_of, store, options)
     with_ttl = bool(options.values) and WITH_TTL.is_given(options)
     keys = None if raw or with_ttl else store.cache.keys
     if keys is not None and (cached := keys.get(key)) is not None:
@@ -480,6 +479,7 @@ def _listed(v1: bool, wanted: KeyListQuery, listed: ListResult) -> ReadResult:
 
 
 def _write(command: Command, v1: bool) -> Write:
+    # Compiled, ``partial`` is three times slower than a lambda.
     return Write(command, lambda result: _written(command, v1, result), v1)
 
 
