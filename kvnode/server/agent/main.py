@@ -108,12 +108,11 @@ def _tune_interpreter() -> None:
     # After a sync, the disk thread needs the GIL for microseconds. By default, a busy event loop could
     # make it wait for 5 ms, which is thirty times as long as the sync.
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
-    # Requests leave no reference cycles (test_cycles.py). The default threshold of 700 would scan young
-    # objects hundreds of times per second in vain, and occasionally pause for a full collection. With
-    # these thresholds a scan covers about 10,000 objects at most, even while a command builds a large
-    # batch. A full collection follows every two million allocations, which limits the cost of an
-    # overlooked cycle.
-    gc.set_threshold(2_500, 3, 160)
+    # Requests leave no reference cycles (test_cycles.py), so scanning their objects is in vain. The first
+    # threshold is above what a thousand requests in progress allocate. A scan still covers about 40,000
+    # objects at most, even while a command builds a large batch. A full collection follows every two
+    # million allocations, which limits the cost of an overlooked cycle.
+    gc.set_threshold(20_000, 0, 50)
 
 
 @contextmanager
