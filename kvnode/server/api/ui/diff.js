@@ -105,10 +105,14 @@ export function showDiff(key, history, at, labelOf, isMasked) {
 
 // Removes the values from the open dialog that a newer list of the key's revisions shows as erased.
 export function hideErased(newer) {
-  const erased = (old) => newer.find(({ index, isPurged }) => isPurged && index === old.index) ?? old;
-  if (!$("diff-box").open || revisions.every((old) => old.isPurged || erased(old) === old)) return;
-  revisions = revisions.map(erased);
+  const latest = newer.find(({ isPurged }) => isPurged); // a purge erases all earlier values, also unlisted ones
+  const isErased = ({ index, content }) => content && index <= latest?.index;
+  if (!$("diff-box").open || !revisions.some(isErased)) return;
+  revisions = revisions.map((old) => (isErased(old) ? { ...old, content: null, isPurged: true } : old));
   draw();
 }
 
-export const startDiff = () => $("diff-box").addEventListener("change", draw);
+export function startDiff() {
+  $("diff-box").addEventListener("change", draw);
+  $("diff-box").addEventListener("close", () => { if (!$("diff-box").open) redraw($("diff")); });
+}

@@ -24,6 +24,7 @@ let base = BLANK; // the entry that the edit is based on, or that the user chose
 let theirs; // the concurrently changed entry; null if it was deleted, undefined if it is unchanged
 let shown = null; // the key whose text the editor holds
 let earlier = null; // the latest replaced value that the editor or its undo history holds, with its `index`
+let oldestIndex = Infinity; // of all such values
 let saving = false;
 let isWritable = true; // whether the token may change the open key
 let isSensitive = () => true; // by the marks that were read after the open key
@@ -124,9 +125,14 @@ function draw() {
   drawRights();
 }
 
+function setEarlier(value) {
+  earlier = value;
+  oldestIndex = value ? Math.min(oldestIndex, value.index) : Infinity;
+}
+
 function show(name, entry) {
-  if (name !== shown) earlier = null;
-  else if (base.index && base.index !== entry.index) earlier = base;
+  if (name !== shown) setEarlier(null);
+  else if (base.index && base.index !== entry.index) setEarlier(base);
   [key, base, theirs, notice] = [name, entry, undefined, ""];
   if (name !== revealed) revealed = null;
   putValue(entry, name === "" || name !== shown);
@@ -141,7 +147,7 @@ const drawHistory = async () => (key && $("past").open ? loadHistory(key, loadRe
 async function loadRevision(index) {
   const name = key;
   const content = (await drawHistory())?.find((each) => each.index === index)?.content;
-  if (content && key === name && replaceValue(content)) earlier = { ...content, index };
+  if (content && key === name && replaceValue(content)) setEarlier({ ...content, index });
 }
 
 // Updates the history, and removes an erased value from the editor and its undo history. Edited text stays.
@@ -150,14 +156,16 @@ async function dropErased(isPolled = false) {
   const revisions = await drawHistory() ?? (name && held ? (await readHistory(name, POLLED_REVISIONS)).revisions : []);
   if (!held || held !== earlier || key !== name || saving || $("form").inert) return;
   // A purge erases all earlier values, so a newer revision can stand in for one that was not read.
-  if (!revisions.findLast(({ index, content, isPurged }) => index >= held.index && (content || isPurged))?.isPurged) return;
+  const isErased = (at) => revisions.findLast(({ index, content, isPurged }) => index >= at && (content || isPurged))?.isPurged;
+  if (!isErased(oldestIndex)) return;
   const current = theirs === undefined ? base : theirs;
-  if (isSameValue(typedValue(), held) && !(current?.index && isSameValue(held, current))) {
+  if (isErased(held.index) && isSameValue(typedValue(), held) && !(current?.index && isSameValue(held, current))) {
     if (isPolled) toast(`The value in the editor was erased from the history of ${name}.`);
     if (current?.index) show(name, current);
     else discard();
   }
-  earlier = null;
+  setEarlier(null);
+  if (!isErased(held.index)) setEarlier(held); // it may still be the editor's text
   $("value").clearUndo();
 }
 
@@ -184,7 +192,7 @@ async function readWithMarks(name, options) {
 // Applies the latest state of the open key (null if deleted) without discarding unsaved edits.
 function applyUpdate(entry) {
   if (saving || !key || $("form").inert) return;
-  if ((entry?.index ?? 0) === base.index) {
+  if (entry ? entry.index === base.index : !base.index && !theirs) {
     if (!entry || entry.ttl === base.ttl) return;
     base = { ...base, ttl: entry.ttl }; // a TTL renewal does not change the index
     drawMetadata();
@@ -193,7 +201,7 @@ function applyUpdate(entry) {
     const time = new Date().toLocaleTimeString();
     drawNotice(`Another client changed this key (${time}, index ${entry.index}). The new value is shown.`);
   } else if (entry || theirs !== null) {
-    if (base.index && (!earlier || isSameValue(typedValue(), base))) earlier = base;
+    if (base.index && (!earlier || isSameValue(typedValue(), base))) setEarlier(base);
     theirs = entry;
     drawNotice("");
     if (!entry) explainMove().catch(() => {}); // the notice is right without it
@@ -271,7 +279,7 @@ async function showDeleted(name) {
   if (isPurged && !moved) throw new Error(`${name} was deleted, and its values were erased from the history.`);
   if (!(content || moved) || key !== name) return key !== name;
   show(name, { ...BLANK, ...content });
-  earlier = content ? { ...content, index } : null;
+  if (content) setEarlier({ ...content, index });
   const how = deletion.by === "expire" ? "This key expired" : "This key was deleted";
   drawNotice(moved ?? `${how} at index ${deletion.index}. Its last value is shown. Save it to restore the key without a TTL.`);
   watch();
@@ -360,7 +368,7 @@ async function save() {
   if (isOpen && written) {
     [key, shown, base, theirs, notice] = [name, name, written, undefined, ""]; // edits made during the save stay in the editor
     if (creating) revealed = name;
-    if (began.index) earlier = began;
+    if (began.index) setEarlier(began);
     draw();
     watch();
     toast("Saved.");

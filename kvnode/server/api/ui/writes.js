@@ -129,13 +129,13 @@ export async function readNewName(key, index) {
   const { sources = [], targets = [] } = Object.groupBy(changes, ({ New }) =>
     New ? "targets" : "sources",
   );
-  if (changes.length === 2 && targets.length === 1) return targets[0].Key;
   // The move of a folder keeps the order of its keys, and the last segment of each name.
+  const isRename = sources.length === 1 && targets.length === 1;
   const at = sources.findIndex(({ Key }) => Key === key);
   const old = sources[at]?.Old;
   const candidates = (sources.length === targets.length ? [targets[at]] : targets).filter(
     (each) =>
-      each?.Key.split("/").at(-1) === key.split("/").at(-1) &&
+      (isRename || each?.Key.split("/").at(-1) === key.split("/").at(-1)) &&
       (old?.Missing || each.New?.Missing || each.New?.Value === old?.Value),
   );
   return candidates.length === 1 ? candidates[0].Key : undefined;

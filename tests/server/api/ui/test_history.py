@@ -121,3 +121,49 @@ async def test_revision_is_loaded_although_a_later_read_overtakes_it(site: Site)
     await tab.run("import('./freshness.js').then(({ renew }) => renew())")
     await tab.run("window.go()")
     await tab.until("document.getElementById('value').value === 'one'")
+
+
+async def test_value_that_another_user_erased_leaves_the_diff_and_the_undo_history(
+    site: Site,
+) -> None:
+    tab = site.tab
+    await site.put("x", "hunter7")
+    await site.open("x")
+    await tab.click("#past summary")
+    await site.put("x", "two")
+    await tab.until("document.querySelectorAll('#revisions li').length === 2")
+    await tab.click("#revisions button")
+    await tab.wait_for_text("hunter7")
+    await site.nodes.session.delete(f"{site.url}/history/{site.prefix}x")
+    await site.put("x", "three")  # the value that this replaces is not erased
+    await tab.until("document.getElementById('value').value === 'three'")
+    await tab.run("import('./freshness.js').then(({ renew }) => renew())")
+    await tab.wait_for_text("One of these values was erased")
+    await tab.press("Escape", 27)
+    await tab.click("#value")
+    for _ in range(2):
+        await tab.press("z", 90, modifiers=2)
+    assert await site.typed() == "three"
+
+
+async def test_closed_diff_leaves_no_value_in_the_page(site: Site) -> None:
+    for value in ("hunter8", "two"):
+        await site.put("x", value)
+    await site.open("x")
+    await site.tab.click("#past summary")
+    await site.tab.click("#revisions button")
+    await site.tab.until("document.querySelector('#diff .removed')")
+    await site.tab.press("Escape", 27)
+    await site.tab.until("!document.getElementById('diff').textContent")
+
+
+async def test_value_of_another_client_goes_when_it_is_deleted_again(site: Site) -> None:
+    for value in ("one", None):
+        await site.write({"x": value})
+    await site.open("x")
+    await site.tab.type("#value", "mine")
+    await site.put("x", "hunter9")
+    await site.tab.until("document.getElementById('theirs').textContent === 'hunter9'")
+    await site.write({"x": None})
+    await site.tab.until("!document.getElementById('theirs').textContent")
+    assert await site.typed() == "mine"
