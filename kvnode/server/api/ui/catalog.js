@@ -14,6 +14,11 @@ export const nodeHash = (name) => `#nodes/${encodeURIComponent(name)}`;
 // `_cluster` holds the cluster's own services. It is listed among the nodes, but is not a machine.
 export const isMachine = ({ Name }) => Name !== "_cluster";
 
+// Reads a summary of the services or nodes, in which maintenance is critical, and gives maintenance its own status.
+export const readSummaries = async (path) => (await getJson(path)).map(({ Status, IsInMaintenance, Instances, InMaintenance = 0, ...rest }) => ({
+  ...rest, Status: IsInMaintenance ? "maintenance" : Status, Instances: { ...Instances, critical: Instances.critical - InMaintenance, maintenance: InMaintenance },
+}));
+
 // `counts` has the number of instances for each status.
 export const total = (counts) => STATUSES.reduce((sum, status) => sum + counts[status], 0);
 const worstIn = (counts) => STATUSES.find((status) => counts[status]) ?? "";
@@ -56,7 +61,7 @@ export const SERVICE_COLUMNS = [
 ];
 
 async function serviceList() {
-  const services = failingFirst(await getJson("api/services"));
+  const services = failingFirst(await readSummaries("api/services"));
   const textOf = ({ Name, Tags, Instances }) => [Name, ...Tags, healthText(Instances)];
   return {
     title: "Services",
@@ -68,7 +73,7 @@ async function serviceList() {
 }
 
 async function nodeList() {
-  const nodes = failingFirst(await getJson("api/nodes")).sort(byStatus(({ Status }) => Status)).sort((a, b) => isMachine(b) - isMachine(a));
+  const nodes = failingFirst(await readSummaries("api/nodes")).sort(byStatus(({ Status }) => Status)).sort((a, b) => isMachine(b) - isMachine(a));
   const columns = [
     ["Node", (node) => make("span", {}, link(nodeHash(node.Name), node.Name), isMachine(node) ? "" : quiet(" (all servers)")), "name"],
     ["Health", ({ Status }) => badge(Status, Status)],

@@ -1,7 +1,7 @@
 // The health of the cluster, its services and its nodes, and the indicator that every view shows.
 
 import { getJson, leaderSeen } from "./api.js";
-import { catalogNote, failingFirst, healthText, isMachine, nodeHash, serviceHash, stateOf } from "./catalog.js";
+import { catalogNote, failingFirst, healthText, isMachine, nodeHash, readSummaries, serviceHash, stateOf } from "./catalog.js";
 import { $, counted } from "./dom.js";
 import { readCluster } from "./members.js";
 import { may } from "./permissions.js";
@@ -39,8 +39,8 @@ export async function loadHealth() {
   const failures = new Map(); // by message, so that each is shown once
   const read = (request) => request.catch((error) => { failures.set(error.message, error); return null; });
   const [cluster, services, nodes, quotas] = await Promise.all([
-    may.readCluster ? read(readCluster()) : null, read(getJson("api/services?stale").then(failingFirst)),
-    read(getJson("api/nodes?stale").then((all) => all.filter(isMachine))),
+    may.readCluster ? read(readCluster()) : null, read(readSummaries("api/services?stale").then(failingFirst)),
+    read(readSummaries("api/nodes?stale").then((all) => all.filter(isMachine))),
     may.readCluster ? read(getJson("api/full-quotas?stale")) : null,
   ]);
   const leader = cluster ? cluster.leader : await read(getJson("../v1/status/leader")); // needs no permission
@@ -52,7 +52,7 @@ export async function loadHealth() {
     ...[...failures.values()]
       .filter((error) => leader || leader === null || !lacksLeader(error))
       .map(({ message }) => ({ level: "critical", summary: "health unknown", text: `Health is unknown. ${message}`, href: "#cluster" })),
-    ...(quotas ?? []).map(({ Description }) => ({ level: "warning", summary: `${counted(quotas.length, "quota")} at the limit`, text: `Quota: ${Description}.`, href: "#usage", isStored: true })),
+    ...(quotas ?? []).map((text) => ({ level: "warning", summary: `${counted(quotas.length, "quota")} at the limit`, text: `Quota: ${text}.`, href: "#usage", isStored: true })),
     ...catalogProblems("node", nodesByState(nodes ?? []), nodeHash, describeNode),
     ...catalogProblems("service", servicesByState(services ?? []), serviceHash, describeService),
   ].sort((a, b) => (a.level === "maintenance") - (b.level === "maintenance"));

@@ -143,7 +143,7 @@ async function readUsage(prefix, earlier = []) {
   });
   const reads = [
     readKeys,
-    ...["../quotas", "api/full-quotas"].map((path) => operatorRead(path)),
+    ...["../quotas", "api/full-quotas?states"].map((path) => operatorRead(path)),
     ...["../limits", "../usage/cluster?limit=100"].map((path) => operatorRead(path, !prefix)),
   ];
   const sections = await Promise.all(reads.map((read, at) => readSection(earlier[at], read)));

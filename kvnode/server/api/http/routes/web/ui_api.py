@@ -1,6 +1,7 @@
 """``/ui/api/…``: the summaries that the web UI needs and the public API does not provide.
 
-These routes are internal to the UI, which the same node serves, so they can change in any release.
+These routes are internal to the UI, but a page can outlast an upgrade, or reach another release
+through a load balancer. So add fields, and do not change the meaning of existing ones.
 """
 
 import json
@@ -12,12 +13,12 @@ from operator import attrgetter
 from typing import Any, Final
 
 from kvnode.common.net.api_error import ApiError
-from kvnode.common.net.documents.usage import describe_if_full, fullness
+from kvnode.common.net.documents.usage import QuotaJson, describe_if_full, fullness
 from kvnode.server.api.http.context import HttpContext
 from kvnode.server.api.http.listing.json_stream import Document, Items, never_reused
 from kvnode.server.api.http.messages import JSON_TYPE, Response, dump_json
 from kvnode.server.api.http.operations import Listing, Read, Request
-from kvnode.server.api.http.parameters import STALE
+from kvnode.server.api.http.parameters import FLAG, STALE, Parameter
 from kvnode.server.api.http.route_permissions import OPERATOR_READ, data_permissions_only
 from kvnode.server.api.http.router import Group, Route, declare
 from kvnode.server.api.http.routes.keys.quotas import each_quota
@@ -52,6 +53,7 @@ PREVIEW_BYTES: Final = 120
 
 _STATUSES: Final = (PASSING, WARNING, CRITICAL, MAINTENANCE)
 """Later ones take precedence. Maintenance explains the failures of other checks."""
+_STATES: Final = Parameter("states", "Return the prefix and the state of each quota instead.", FLAG)
 _ACCESS: Final = {"read": Access.READ, "write": Access.WRITE}
 _SCOPES: Final[dict[str, Callable[[Authorizer, str, Access, bytes], bool]]] = {
     "one": Authorizer.allows,
@@ -85,8 +87,10 @@ def routes(context: HttpContext) -> tuple[Route, ...]:
         "GET", api + "full-quotas", full_quotas, needs=OPERATOR_READ, consul_path="/quotas"
     )
     return declare(
-        (*declare(declared, needs=data_permissions_only), quotas),
-        parameters=(STALE,),
+        (
+            *declare(declared, needs=data_permissions_only, parameters=(STALE,)),
+            *declare([quotas], parameters=(STALE, _STATES)),
+        ),
         may_only_read=True,
         group=Group.OPERATIONS,
         before_restore=True,
@@ -180,16 +184,18 @@ def lock_delays(context: HttpContext, request: Request) -> Read:
 
 def full_quotas(request: Request) -> Read:
     """Describe the quotas that are full or nearly so (internal to the web UI)."""
+    describe = _state_if_full if _STATES.is_given(request.options) else describe_if_full
 
-    def each(view: View) -> _Summary:
-        for quota in each_quota(view):
-            state, text = fullness(quota)[0], describe_if_full(quota)
-            yield (
-                {"Prefix": quota["Prefix"], "State": state, "Description": text} if state else None
-            )
+    def read(view: View) -> tuple[int, Items]:
+        return view.meta.data_index, Items(describe(each) or None for each in each_quota(view))
 
-    document = Document("full-quotas", lambda view: (view.meta.data_index, Items(each(view))))
+    document = Document(("full-quotas", describe), read)
     return Read(request.options.validated(), lambda *_: Listing(document))
+
+
+def _state_if_full(quota: QuotaJson) -> dict[str, str] | None:
+    state = fullness(quota)[0]
+    return {"Prefix": quota["Prefix"], "State": state} if state else None
 
 
 def _strings(request: Request) -> tuple[bytes, ...]:
@@ -267,8 +273,13 @@ class _Health:
         return _STATUSES[max(self._worst.get(fold(node, each), 0) for each in ("", service_id))]
 
 
-def _by_status(counts: Counter[str]) -> dict[str, int]:
-    return {status: counts[status] for status in _STATUSES}
+def _instance_fields(counts: Counter[str]) -> dict[str, Any]:
+    """Count instances by their status in ``/v1/health``, where maintenance is critical."""
+    critical = counts[CRITICAL] + counts[MAINTENANCE]
+    return {
+        "Instances": {PASSING: counts[PASSING], WARNING: counts[WARNING], CRITICAL: critical},
+        "InMaintenance": counts[MAINTENANCE],
+    }
 
 
 def _services(view: View, health: _Health) -> _Summary:
@@ -292,7 +303,7 @@ def _services(view: View, health: _Health) -> _Summary:
                 counts[fold(service.name)][health.of(service.node, service.service_id)] += 1
         yield None
     for name, its_tags in tags.items():
-        yield {"Name": name, "Tags": list(its_tags), "Instances": _by_status(counts[fold(name)])}
+        yield {"Name": name, "Tags": list(its_tags), **_instance_fields(counts[fold(name)])}
 
 
 def _nodes(view: View, health: _Health) -> _Summary:
@@ -303,10 +314,15 @@ def _nodes(view: View, health: _Health) -> _Summary:
             counts[fold(service.node)][health.of(service.node, service.service_id)] += 1
         yield None
     for node in catalog.each_node():
-        yield None if node is None else {
+        if node is None:
+            yield None
+            continue
+        status = health.of(node.name)
+        yield {
             "Name": node.name,
             "Address": node.address,
             "Meta": dict(node.meta),
-            "Status": health.of(node.name),
-            "Instances": _by_status(counts[fold(node.name)]),
-        }  # fmt: skip
+            "Status": CRITICAL if status == MAINTENANCE else status,
+            "IsInMaintenance": status == MAINTENANCE,
+            **_instance_fields(counts[fold(node.name)]),
+        }

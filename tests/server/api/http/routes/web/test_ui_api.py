@@ -31,23 +31,36 @@ async def test_summaries_count_only_visible_instances(acl_client):
     await register(acl_client, "b", "web", "passing", node_status="warning")
     await register(acl_client, "c", "web", "unheard-of")
     web = (await acl_client.request("GET", "/ui/api/services")).json[1]
-    assert web["Instances"] == {"passing": 1, "warning": 1, "critical": 1, "maintenance": 0}
+    assert web["Instances"] == {"passing": 1, "warning": 1, "critical": 1}
     nodes = (await acl_client.request("GET", "/ui/api/nodes")).json
     assert [node["Status"] for node in nodes[:3]] == ["passing", "warning", "passing"]
 
     token = await acl_client.token('service "web" { policy = "read" } node "a" { policy = "read" }')
-    one = {"passing": 1, "warning": 0, "critical": 0, "maintenance": 0}
+    one = {"passing": 1, "warning": 0, "critical": 0}
     for path, name in (("services", "web"), ("nodes", "a")):
         found = (await acl_client.request("GET", f"/ui/api/{path}", secret=token["SecretID"])).json
         assert [(each["Name"], each["Instances"]) for each in found] == [(name, one)]
         assert (await acl_client.request("GET", f"/ui/api/{path}", secret="")).json == []
 
 
+async def test_maintenance_is_critical_and_also_counted_separately(acl_client):
+    await register(acl_client, "a", "web", "passing")
+    await register(acl_client, "b", "web", "critical")
+    check = {"CheckID": "_node_maintenance", "Type": "maintenance", "Status": "critical"}
+    body = json.dumps({"Node": "a", "SkipNodeUpdate": True, "Check": check}).encode()
+    assert (await acl_client.request("PUT", "/v1/catalog/register", body)).status == 200
+    found = (await acl_client.request("GET", "/ui/api/services")).json
+    (web,) = (each for each in found if each["Name"] == "web")
+    assert (web["Instances"]["critical"], web["InMaintenance"]) == (2, 1)
+    a, b = (await acl_client.request("GET", "/ui/api/nodes")).json[:2]
+    assert (a["Status"], a["IsInMaintenance"], b["IsInMaintenance"]) == ("critical", True, False)
+
+
 async def test_names_that_differ_in_case_share_their_health(acl_client):
     await register(acl_client, "a", "Orders", "passing")
     await register(acl_client, "b", "orders", "critical")
     found = (await acl_client.request("GET", "/ui/api/services")).json
-    both = {"passing": 1, "warning": 0, "critical": 1, "maintenance": 0}
+    both = {"passing": 1, "warning": 0, "critical": 1}
     assert {each["Name"] for each in found if each["Instances"] == both} == {"Orders", "orders"}
 
 
@@ -63,8 +76,9 @@ async def test_only_running_lock_delays_and_full_quotas_are_listed_to_their_read
     delays, quotas = "/ui/api/lock-delays", "/ui/api/full-quotas"
     assert (await acl_client.request("GET", delays)).json == [{"Key": "a", "Seconds": 30}]
     (quota,) = (await acl_client.request("GET", quotas)).json
-    assert (quota["Prefix"], quota["State"]) == ("a", "full")
-    assert quota["Description"].startswith("'a' is full")
+    assert quota.startswith("'a' is full")
+    states = (await acl_client.request("GET", f"{quotas}?states")).json
+    assert states == [{"Prefix": "a", "State": "full"}]
     secret = (await acl_client.token('key "b" { policy = "read" }'))["SecretID"]
     assert (await acl_client.request("GET", delays, secret=secret)).json == []
     assert (await acl_client.request("GET", quotas, secret=secret)).status == 403
