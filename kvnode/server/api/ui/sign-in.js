@@ -28,12 +28,20 @@ const isUnconfirmed = lacksLeader;
 
 const showFailure = ({ message }) => { $("provider-problem").textContent = `Signing in failed: ${message}`; };
 
-function providerButton({ Name, DisplayName }) {
-  return button(`Sign in with ${DisplayName || Name}`, () => {
-    $("provider-problem").textContent = "";
-    startLogin(Name).catch(showFailure);
-  }, "primary");
+async function signInWith(method) {
+  $("provider-problem").textContent = "";
+  const hasEdits = !window.dispatchEvent(new Event("beforeunload", { cancelable: true }));
+  const otherTab = hasEdits ? window.open() : null;
+  try {
+    await startLogin(method, otherTab);
+    if (otherTab) await use(await finishLogin());
+  } catch (error) {
+    otherTab?.close();
+    showFailure(error);
+  }
 }
+
+const providerButton = ({ Name, DisplayName }) => button(`Sign in with ${DisplayName || Name}`, () => signInWith(Name), "primary");
 
 async function showProviders() {
   const providers = await listProviders().catch(() => []); // a token can still be entered
@@ -61,7 +69,8 @@ function showScreen(shown, problem = "") {
 // Completes a sign-in if a provider has just redirected the browser here.
 export async function resumeSignIn() {
   try {
-    await finishLogin();
+    const issued = await finishLogin();
+    if (issued) setSecret(issued);
   } catch (error) {
     showScreen(true);
     showFailure(error);

@@ -155,6 +155,25 @@ async def test_member_of_a_new_team_changes_a_key_under_her_name_and_cannot_read
 
 
 @pytest.mark.gate
+async def test_unsaved_edit_outlasts_a_second_sign_in(company: Company, tab: Tab) -> None:
+    cluster = company.cluster
+    await cluster.write(cluster.nodes[0], "teams/shop/size", "small")
+    await choose_provider(tab, company, "#/teams/shop/size")
+    await authenticate(tab, "alice")
+    await tab.until("document.getElementById('value')?.value === 'small'")
+    await tab.type("#value", "large")
+    secret = await tab.run("sessionStorage.getItem('kvnode-token')")
+    logout = f"{cluster.nodes[0].url}/v1/acl/logout"
+    await cluster.session.post(logout, headers={"X-Consul-Token": secret})
+    await tab.run("import('./freshness.js').then(({ renew }) => renew())")
+    await tab.click("#providers button")  # the provider still has her session
+    await tab.click("#save")
+    await tab.wait_for_text("Saved.")
+    assert await cluster.get(cluster.nodes[0], "teams/shop/size") == "large"
+    assert tab.dialogs.empty()
+
+
+@pytest.mark.gate
 async def test_failed_sign_in_explains_itself_and_gives_no_token(
     company: Company, tab: Tab
 ) -> None:
