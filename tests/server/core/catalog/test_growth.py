@@ -130,13 +130,14 @@ def test_repeated_service_counts_while_it_is_in_flight(leader: Leader) -> None:
         (Register("n", checks=checks(3)), 1),
         (Register("n", checks=checks(1, notes="n" * 100)), 1),
         (Register("n", checks=checks(1, "own")), 1),
+        (Register("n", service=service(("t",)), checks=checks(1, "own", owner="")), 2),
     ],
 )
 def test_checks_are_scanned_only_if_a_quantity_may_grow(
     leader: Leader, monkeypatch, command: Register, scans: int
 ) -> None:
     leader.force(register(("t",), 2))
-    leader.force(Register("n", checks=checks(1, "own", owner="")))
+    leader.force(Register("n", checks=checks(1, "own", owner="", notes="n" * 100)))
     monkeypatch.setattr(MemoryEngine, "scan", scan := Mock(wraps=leader.store.engine.scan))
     assert leader.propose(command) == ""
     assert scan.call_count == scans
@@ -150,6 +151,27 @@ def test_check_cannot_regain_its_stored_size_after_another_took_the_space(leader
     assert leader.propose(Register("n", checks=checks(1))) == ""
     assert leader.propose(Register("n", checks=checks(1, "x", notes=notes))) == ""
     assert 'service "s"' in leader.propose(large)
+
+
+def test_check_cannot_regain_its_stored_size_after_an_unrelated_entry(leader: Leader) -> None:
+    notes = "n" * (limits.CHECKS_SIZE.maximum * 2 // 3)
+    large = Register("n", checks=checks(1, notes=notes))
+    leader.force(register())
+    leader.force(large)
+    unrelated = Deregister("other", "", "")
+    assert leader.propose(unrelated) == ""
+    assert leader.propose(Register("n", checks=checks(1))) == ""
+    assert leader.propose(Register("n", checks=checks(1, "x", notes=notes))) == ""
+    leader.store.apply_batch([(leader.store.applied_index + 1, unrelated)])
+    assert 'service "s"' in leader.propose(large)
+
+
+def test_repeated_checks_count_toward_the_size_of_a_request(leader: Leader) -> None:
+    notes = "n" * (limits.WRITTEN_CHECKS_SIZE.maximum * 2 // 3)
+    leader.force(register())
+    leader.force(Register("n", checks=checks(2, notes=notes)))
+    assert "one request writes" in leader.propose(Register("n", checks=checks(2, notes=notes)))
+    assert leader.propose(Register("n", checks=checks(1, notes=notes))) == ""
 
 
 def test_deleted_checks_no_longer_count(leader: Leader) -> None:
