@@ -72,10 +72,13 @@ class Release:
             await self._give_up()
 
     async def _attempt(self, warning: str) -> None:
+        was_held = bool(self._steps and self._held is not None and self._held.index)
         while self._steps:
             with ignoring_rejection(BadRequest, RemoteProtocolError, NodeFailed):
                 await self._steps[0]()
             del self._steps[0]
+        if was_held and self.failure and not self.is_session_destroyed:
+            warning = f"stays held until its session expires: {self.failure}"
         if warning:
             self._warn(f"{describe(self._lease, self._held)} {warning}")
 

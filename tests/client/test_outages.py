@@ -118,6 +118,16 @@ async def test_lost_lock_is_released_when_the_cluster_returns(
     assert await kv.lock("job", limit=limit).acquire(blocking=False)
 
 
+@pytest.mark.parametrize("state", ["up", "denied"])
+async def test_only_a_rejected_release_is_logged(
+    network: Network, state: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with network.client.lock("job"):
+        network.state = state
+    is_logged = "job/.lock stays held until its session expires: Permission denied" in caplog.text
+    assert is_logged == (state == "denied"), caplog.text
+
+
 async def test_closing_the_client_keeps_the_lock_delay_of_a_lost_lock(
     kv: KvnodeClient, network: Network
 ) -> None:
