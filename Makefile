@@ -32,7 +32,7 @@ help:
 
 up: install ## start NODES=3 nodes in the background on DATA=data, wait for a leader
 	@if $(IS_COMPILED); then export $(USE_COMPILED); \
-	elif [ -d $(COMPILED) ]; then echo '$(COMPILED) is out of date and is not used; `make compiled` rebuilds it' >&2; fi; \
+	elif [ -d $(COMPILED) ]; then echo '$(COMPILED) is out of date, so a new cluster runs interpreted; `make compiled` rebuilds it' >&2; fi; \
 	$(BIN)/kvnode dev --detach --nodes $(NODES) --data-dir $(DATA) --http-port $(HTTP_PORT) --peer-port $(PEER_PORT) \
 		$(if $(DNS_PORT),--dns-port $(DNS_PORT))
 	@echo '`make status`, `make logs`, `make down`' >&2

@@ -67,7 +67,7 @@ def test_stale_build_is_not_used(checkout: Path, change: str) -> None:
     CHANGES[change](checkout)
     done = make_up(checkout)
     assert done.stdout == ""
-    assert "is out of date and is not used" in done.stderr
+    assert "is out of date, so a new cluster runs interpreted" in done.stderr
 
 
 def test_checkout_without_a_build_gets_no_warning(checkout: Path) -> None:
