@@ -16,6 +16,7 @@ from kvnode.server.core.store.commands.catalog import Deregister, Register, Upda
 from kvnode.server.core.store.commands.history import TrimHistory
 from kvnode.server.core.store.commands.idempotency import Idempotent
 from kvnode.server.core.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.server.core.store.commands.kv_delete import history_bytes
 from kvnode.server.core.store.commands.sessions import KvLock, KvPut, SessionCreate, SessionDestroy
 from kvnode.server.core.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.server.core.store.encoding.catalog import Check, Node, Service
@@ -195,7 +196,7 @@ def test_history_can_be_toggled_during_precomputation(recording: bool) -> None:
 
 def test_slack_covers_the_longest_key() -> None:
     """The slack is the margin of error in deciding whether the history overflows."""
-    longest = precompute_module._history_bytes(KV + bytes(KEY_BYTES_MAX), b"")
+    longest = history_bytes([(KV + bytes(KEY_BYTES_MAX), b"x")])
     assert longest < precompute_module._SLACK
 
 

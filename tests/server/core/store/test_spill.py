@@ -12,7 +12,7 @@ from kvnode.server.config import Config
 from kvnode.server.core.store import precompute
 from kvnode.server.core.store import store as store_module
 from kvnode.server.core.store.commands import kv
-from kvnode.server.core.store.commands.base import Command
+from kvnode.server.core.store.commands.base import Command, extents_of
 from kvnode.server.core.store.commands.catalog import Deregister, Register
 from kvnode.server.core.store.commands.history import TrimHistory
 from kvnode.server.core.store.commands.sessions import KvLock, KvPut, SessionCreate, SessionDestroy
@@ -72,7 +72,7 @@ def test_session_with_large_locks_ends_in_bounded_memory(
             SessionCreate(SESSION, "", "n", 1, 0, "", 0, ("c",), ()),
             *[KvLock(b"%d" % number, bytes(20_000), SESSION) for number in range(400)],
         )
-        if precompute.extents_of(end):
+        if extents_of(end):
             store.precompute(end, store.applied_index + 1)
         tracemalloc.start()
         try:
