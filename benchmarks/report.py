@@ -176,11 +176,11 @@ def _overview(results: Mapping[str, Any], image: str) -> str:
     other_cores = fmean(sample.other_cores for sample in samples_of(results))
     conditions = _conditions(results, results["facts"]["versions"], other_cores)
     parts = [
-        _wrap(f"The latest throughput run was {conditions}") + _machine(results),
+        _wrap(f"The plot is from {conditions}") + _machine(results),
         *_failures(results, None),
     ]
     if image:
-        parts.append(f"![The ratios of the latest throughput run]({image})")
+        parts.append(f"![The ratios of that run]({image})")
     return "\n\n".join(parts)
 
 
