@@ -15,6 +15,7 @@ from tests.support.http.wire import Wire
 
 pytestmark = pytest.mark.integration
 
+# Consul first runs a check at a random time within its interval, which would change the output.
 HCL = """
 services {
   name = "web"
@@ -25,13 +26,13 @@ services {
   meta { team = "x" }
   weights { passing = 3 }
   enable_tag_override = true
-  check { id = "c", http = "http://127.0.0.1:9/", interval = "1h", header { X = ["y"] } }
+  check { id = "c", http = "http://127.0.0.1:9/", interval = "87600h", header { X = ["y"] } }
 }
 services {
   name = "db"
   weights { warning = 0 }
   checks { ttl = "1h", status = "passing" }
-  checks { tcp = "127.0.0.1:9", interval = "1h", name = "tcp", notes = "n" }
+  checks { tcp = "127.0.0.1:9", interval = "87600h", name = "tcp", notes = "n" }
 }
 checks { id = "disk", name = "room on the disk", ttl = "1h", status = "passing" }
 checks { name = "plain", ttl = "1h", service_id = "db" }

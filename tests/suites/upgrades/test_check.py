@@ -18,6 +18,7 @@ from tests.support.certificates import Files, files
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.processes import LONG_TIMEOUTS, Node, cluster_nodes, running
 from tests.support.released_volumes import Record, nodes_on, unpack
+from tests.support.waiting import until
 
 __all__ = ["files"]
 pytestmark = pytest.mark.integration
@@ -54,6 +55,10 @@ async def test_bad_upgrades_are_stopped_and_a_sound_one_passes(tmp_path: Path, f
         await node.request_json("PUT", "/v1/acl/policy", policy)
         links = {"Policies": [{"Name": "check"}]}
         token = (await node.request_json("PUT", "/v1/acl/token", links))["SecretID"]
+        await until(
+            lambda: json.loads((node.data / "identity.json").read_text())["identity"]["level"],
+            "the node has recorded its feature level",
+        )
         identity = (node.data / "identity.json").read_bytes()
         index = (await cluster.status(await cluster.leader()))["last_log_index"]
 
