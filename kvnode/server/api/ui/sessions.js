@@ -68,7 +68,9 @@ export async function locksView() {
   const held = Map.groupBy(locks, ({ Session }) => Session);
   const keysOf = (session) => (held.get(session.ID) ?? []).map(({ Key }) => Key);
   const ages = new Map([...held].map(([id, own]) => [id, Math.max(...own.map(({ HeldSeconds }) => HeldSeconds ?? 0))]));
-  sessions.sort((a, b) => (ages.get(b.ID) ?? -1) - (ages.get(a.ID) ?? -1) || a.Name.localeCompare(b.Name));
+  // Ages are rounded. If names broke their ties, holders would swap places between refreshes.
+  const byTie = (a, b) => (held.has(a.ID) ? a.CreateIndex - b.CreateIndex : a.Name.localeCompare(b.Name));
+  sessions.sort((a, b) => (ages.get(b.ID) ?? -1) - (ages.get(a.ID) ?? -1) || byTie(a, b));
 
   const mayHoldMore = isTruncated || !seesAllKeys;
   // The node counts the sessions in a lock's queue, but does not name them.
