@@ -161,12 +161,9 @@ class UsageTable:
         usage.secret_hash = hash(secret)
         self._by_secret_hash[usage.secret_hash] = usage
 
-    def former_owner(self, secret: str) -> Usage:
+    def former_owner(self, secret: str) -> Usage | None:
         """Return the row that reports the requests with an invalid secret. It must grant no capacity."""
-        usage = self._by_secret_hash.get(hash(secret)) or self.users.get(UNKNOWN_TOKENS)
-        if usage is None:
-            usage = self.users[UNKNOWN_TOKENS] = self._idle[UNKNOWN_TOKENS] = Usage(UNKNOWN_TOKENS)
-        return usage
+        return self._by_secret_hash.get(hash(secret))
 
     def record_address(self, token: Usage | None, host: Usage) -> None:
         """Record that a token of this table, or a request without a token, was seen at an address."""

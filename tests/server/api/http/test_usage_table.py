@@ -7,7 +7,6 @@ from kvnode.server.api.http.usage import (
     NO_TOKEN,
     READS,
     TOKENS_PER_ADDRESS_MAX,
-    UNKNOWN_TOKENS,
     WINDOW_S,
     Usage,
     UsageTable,
@@ -43,7 +42,7 @@ def test_idle_client_expires_unless_its_deleted_token_is_still_sent() -> None:
     table.former_owner("secret of deleted").count(READS, IDLE_WINDOWS)
     table.expire(IDLE_WINDOWS + 1)
     assert table.users.keys() == {"deleted", "connected"}
-    assert table.former_owner("secret of gone").key == UNKNOWN_TOKENS
+    assert table.former_owner("secret of gone") is None
 
 
 def test_rate_covers_two_windows() -> None:

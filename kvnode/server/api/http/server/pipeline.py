@@ -15,7 +15,7 @@ from kvnode.common.net.error_codes import REASON_HEADER, ErrorCode
 from kvnode.errors import KvnodeError, LimitExceeded, Reason
 from kvnode.server.api.auth.audit import Caller
 from kvnode.server.api.auth.enforcer import AccessControl
-from kvnode.server.api.auth.users import identity_of
+from kvnode.server.api.auth.users import token_identity
 from kvnode.server.api.http import errors
 from kvnode.server.api.http.admission import LARGE_RESPONSE_BYTES, AdmissionControl
 from kvnode.server.api.http.bodies import Stream, Upload
@@ -47,6 +47,7 @@ from kvnode.server.api.http.usage import (
     DESCRIPTION_MAX,
     READS,
     REJECTED,
+    UNKNOWN_TOKENS,
     WRITE_COST,
     WRITES,
     Usage,
@@ -68,6 +69,8 @@ _FORM_WARNING: Final = warning_head(
 )
 _QUOTA_LINE: Final = f"{REASON_HEADER}: {Reason.QUOTA_EXCEEDED}\r\n".encode()
 _NOBODY: Final = Usage("")
+_UNDECIDED: Final = Usage("")
+"""Stands for an unknown token until its request ends, because a new token may still be on its way here."""
 _NO_CERTIFICATE: Final = Response(
     403,
     TEXT_TYPE + error_head(ErrorCode.PERMISSION_DENIED, Reason.CLIENT_CERTIFICATE_REQUIRED),
@@ -178,18 +181,23 @@ class Client:
 
     def identify(self, secret: str) -> None:
         """Count the connection for the token with this secret."""
-        access, tokens = self._pipeline.access, self._pipeline.admission_control.tokens
-        identity = identity_of(access, secret)
+        access = self._pipeline.access
         if self.user is not self.host:
-            tokens.disconnect(self.user)
-        self.user = tokens.connect(identity) if identity else self.host
-        if access is not None and identity:
-            self.user.accessor = access.accessor(secret)
-            token = self._token = access.find_token(secret)
-            self.user.description = "" if token is None else token.description[:DESCRIPTION_MAX]
-            tokens.record_secret(self.user, secret)
+            self._pipeline.admission_control.tokens.disconnect(self.user)
+        self._token = access.find_token(secret) if access is not None and secret else None
+        self.user = self._connect_token(secret, self._token) or self.host
         # A token that is unknown now may reach this node a moment later.
-        self._secret = secret if identity or access is None else ""
+        self._secret = secret if self._token is not None or access is None else ""
+
+    def _connect_token(self, secret: str, token: Token | None) -> Usage | None:
+        access, tokens = self._pipeline.access, self._pipeline.admission_control.tokens
+        if access is None or token is None:
+            return None
+        usage = tokens.connect(token_identity(token))
+        usage.accessor = access.accessor(secret)
+        usage.description = token.description[:DESCRIPTION_MAX]
+        tokens.record_secret(usage, secret)
+        return usage
 
     def disconnect(self) -> None:
         """Release the connection."""
@@ -206,10 +214,21 @@ class Client:
             token = self.user
         elif secret and access is not None and access.is_enabled:
             token = tokens.former_owner(secret)
+            if token is None:
+                return _UNDECIDED
         if token is not self._reported_token:
             self._reported_token = token
             tokens.record_address(token, self.host)
         return token
+
+    def late_token(self, secret: str) -> Usage:
+        """Return the token of an ``_UNDECIDED`` request, now that this node has caught up for it."""
+        access, tokens = self._pipeline.access, self._pipeline.admission_control.tokens
+        usage = self._connect_token(secret, None if access is None else access.find_token(secret))
+        usage = usage or tokens.connect(UNKNOWN_TOKENS)
+        tokens.record_address(usage, self.host)
+        tokens.disconnect(usage)
+        return usage
 
     def count(self, kind: int) -> None:
         """Count a rejection, or another kind of ``Usage``, for the address and the user."""
@@ -298,7 +317,14 @@ class Exchange:
         """Count the bytes of an upload, or of a stream's chunk, toward the client's usage."""
         self._count_usage(BYTES, size)
 
+    def _decide_token(self) -> None:
+        if self._token is _UNDECIDED:
+            self._token = self._client.late_token(self._secret)
+            kind = WRITES if self.head.method in _WRITES else READS
+            self._token.count(kind, self._pipeline.admission_control.window)
+
     def _count_response(self, status: int, size: int) -> None:
+        self._decide_token()
         if status == 403:
             self._count_usage(DENIED, 1)
         size = self._body_bytes + (self._uncompressed_bytes or size)
@@ -474,6 +500,7 @@ class Exchange:
     def abandon(self) -> None:
         """End a request whose client has disconnected before the response."""
         self.leave()
+        self._decide_token()
         seconds = perf_counter() - self._started
         self._pipeline.access_log.record(
             self.head, self._label, self._client.address, seconds, CLIENT_CLOSED

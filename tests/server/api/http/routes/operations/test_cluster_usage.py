@@ -66,6 +66,26 @@ async def test_deleted_token_is_named_and_unknown_ones_share_a_row(start: Start)
     assert "mistyped" not in str(usage)
 
 
+async def test_token_that_arrives_during_its_request_is_not_unknown(start: Start) -> None:
+    node = await start(acls=True)
+    secret = "5f1c0a52-7f0e-4f55-9d5b-0c6f3f6b2a11"
+    await create_token(node, "keys")
+    reader, writer = await node.connect()
+    writer.write(
+        b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\nExpect: 100-continue\r\n"
+        + f"X-Consul-Token: {secret}\r\n\r\n".encode()
+    )
+    assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 100")
+    body = {"Description": "new", "SecretID": secret, "Policies": [{"Name": "keys"}]}
+    await node.request("PUT", "/v1/acl/token", json.dumps(body))
+    writer.write(b"x")
+    assert (await read_response(reader)).status == 200
+    writer.close()
+    rows = (await usage_of(node))["Tokens"]
+    assert {row["Status"] for row in rows} == {"valid"}
+    assert [row["WritesPerSecond"] > 0 for row in rows if row["Description"] == "new"] == [True]
+
+
 async def test_keys_descriptions_and_session_ids_are_not_disclosed(start: Start) -> None:
     node = await start(acls=True)
     reader, renewer = await create_token(node, "private-a"), await create_token(node, "private-b")
