@@ -63,6 +63,10 @@ _NEVER_INSIDE: Final = {
 _RECORD: Final = builder(TxnRecord)
 _is_record: Final = checker(TxnRecord)
 _BUILDERS: Final = {number: builder(kind) for number, kind in KINDS.items()}
+_MALFORMED: Final = (
+    BadRequest, InvariantBroken, LookupError, TypeError, ValueError, msgpack.UnpackException,
+)  # fmt: skip
+"""The errors that data of the wrong shape causes while it is decoded and checked."""
 
 
 def encode(command: Command) -> bytes:
@@ -165,7 +169,7 @@ def decode_foreign(data: Any, bytes_max: int) -> Command:
         check_command(command)
         if encode(command) == data:
             return command
-    except (BadRequest, InvariantBroken, ValueError, TypeError, msgpack.UnpackException) as error:
+    except _MALFORMED as error:
         raise RemoteProtocolError(f"a forwarded command cannot be decoded: {error}") from error
     raise RemoteProtocolError("a forwarded command is not canonically encoded")
 
