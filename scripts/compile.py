@@ -29,7 +29,6 @@ def main(folder: Path, *, quick: bool) -> None:
     others = {name for name in names - {"bin"} if not re.match(r"kvnode\b|.*__mypyc\.", name)}
     if others or (names and not any(folder.glob("kvnode-*.dist-info"))):
         sys.exit(f"{folder} contains other files than an earlier build; choose an empty directory")
-    shutil.rmtree(folder, ignore_errors=True)
     with TemporaryDirectory() as copy:
         digest = source_digest()
         run("hatchling", "build", "--target", "sdist", "--directory", copy)
@@ -38,8 +37,12 @@ def main(folder: Path, *, quick: bool) -> None:
         (source,) = Path(copy).glob("*.tar.gz")
         if quick:
             source = without_optimizations(source)
-        options = ["--no-deps", "--no-index", "--no-build-isolation", "--target", str(folder)]
+        built = Path(copy, "built")
+        options = ["--no-deps", "--no-index", "--no-build-isolation", "--target", str(built)]
         run("pip", "install", "--quiet", *options, str(source))
+        # Only now, because running nodes may still import modules from the earlier build.
+        shutil.rmtree(folder, ignore_errors=True)
+        shutil.move(built, folder)
     if not quick:
         record_source(folder, digest)
 
