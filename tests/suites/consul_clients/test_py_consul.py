@@ -22,7 +22,6 @@ SOURCE = (TOOLS / "py_consul-1.8.0").resolve()
 
 MESH = "kvnode has no service mesh or configuration entries"
 GOSSIP = "network coordinates come from gossip, which kvnode does not use"
-SECRETS = "expects secrets in the token list; kvnode returns them only on creation"
 SCRIPTS = "kvnode runs script checks only from configuration files"
 
 EXCLUDED_FILES = {
@@ -37,8 +36,6 @@ EXCLUDED_FILES = {
 """Excluded test files, with the reasons."""
 EXCLUDED_TESTS = {
     "test_agent_token_set": "kvnode nodes need no agent token",
-    "test_acl_token_create": SECRETS,
-    "test_acl_token_list": SECRETS,
     "test_agent_service_connect": MESH,
     "test_agent_service_register_kind_proxy_locality": MESH,
     "test_catalog_gateway_services": MESH,
