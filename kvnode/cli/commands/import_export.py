@@ -239,8 +239,8 @@ def import_(
         Variables | None,
         typer.Option(
             "--variables",
-            help="Keep $NAME in a .env file as written, or expand it from earlier lines and the "
-            "environment.",
+            help="Keep $NAME in a .env file as written, or expand it from earlier lines, earlier "
+            "layers and the environment.",
         ),
     ] = None,
     ini_dialect: Annotated[
