@@ -25,6 +25,7 @@ const isFolder = (name) => name.endsWith("/") && name !== prefix && found === nu
 export const linkOf = (name) => (isFolder(name) ? hashOf(name) : keyHashOf(name));
 
 export const listedPrefix = () => prefix;
+export const listedIndex = () => index;
 export const isFound = (key) => Boolean(found?.names.includes(key));
 
 export function listedNames() {

@@ -44,6 +44,15 @@ function keysInView() {
   }).map(({ dataset }) => dataset.key);
 }
 
+// Returns the current `ModifyIndex` of each of these keys that exists.
+export async function readIndexes(keys) {
+  const indexes = new Map();
+  for (let at = 0; at < keys.length; at += KEYS_MAX) {
+    for (const { Key, ModifyIndex } of await getJson("api/previews", keys.slice(at, at + KEYS_MAX))) indexes.set(Key, ModifyIndex);
+  }
+  return indexes;
+}
+
 let whenLoaded; // see `startPreviews`
 
 async function load() {
@@ -52,6 +61,7 @@ async function load() {
   for (const key of keys) current.add(key);
   const previews = await getJson("api/previews", keys).catch(() => []); // the list reports its own failures
   const isSensitive = await readMarks();
+  for (const key of known.keys()) if (!current.has(key)) known.delete(key); // out of view, and possibly erased
   for (const key of keys) known.set(key, null);
   for (const preview of previews) known.set(preview.Key, { ...preview, isMasked: isSensitive(preview.Key) });
   whenLoaded();

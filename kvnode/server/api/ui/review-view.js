@@ -34,6 +34,7 @@ function comparison(caption, before, after, isMasked) {
   if (!before && !after) return [];
   const missing = before?.Missing ?? after?.Missing;
   if (missing === "purged") return [note("A value was erased from the history.")];
+  if (missing === "replaced") return [note("The key has changed again during this review.")];
   if (missing) return [note("A value is no longer in the history.")];
   return [note(caption), diffTable(contentOf(before), contentOf(after), isMasked)];
 }
@@ -82,14 +83,16 @@ function KeyList({ steps, isSensitive }) {
   const rows = [...steps]
     .sort((one, other) => rankOf(one) - rankOf(other))
     .slice(0, count)
-    .map((step) => make(KeyRow, { step, startsOpen, isSensitive: isSensitive(step.key) }));
+    .map((step) =>
+      make(KeyRow, { key: step.key, step, startsOpen, isSensitive: isSensitive(step.key) }),
+    );
   const label = `Show more (${(steps.length - count).toLocaleString()} hidden)`;
   return [rows, steps.length > count && button(label, () => setCount(count + PAGE_KEYS))];
 }
 
 /**
  * Lists the keys. Other steps start a new list, in which nothing is expanded or revealed.
- * @param {Review} review
+ * @param {Pick<Review, "steps" | "isSensitive">} review
  */
 export const drawKeys = ({ steps, isSensitive }) =>
   redraw($("review-keys"), make(KeyList, { key: steps, steps, isSensitive }));

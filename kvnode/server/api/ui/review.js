@@ -2,12 +2,13 @@
 // The dialog that shows the changes of a write, and undoes them. `review-view.js` draws it.
 
 import { $, changed, element } from "./dom.js";
+import { keepCurrent } from "./freshness.js";
 import { may } from "./permissions.js";
 import { applySteps, readLimits, readUndo } from "./restore.js";
 import { drawKeys, drawReview } from "./review-view.js";
 import { addMarks, coverageOf, formerNames, readMarks } from "./sensitive.js";
-import { CHANGED_AGAIN, isOpen, planUndo } from "./undo-plan.js";
-import { failureOf } from "./writes.js";
+import { CHANGED_AGAIN, isOpen, planUndo, stepOf } from "./undo-plan.js";
+import { failureOf, pagesOfChanges } from "./writes.js";
 
 /** @import { Effect, ReadOptions } from "./restore.js" */
 /** @import { Choices, Skipped, Step } from "./undo-plan.js" */
@@ -20,6 +21,30 @@ import { failureOf } from "./writes.js";
  * @property {string} description
  * @property {() => void} [onWritten] Called after keys were written.
  */
+
+const TRIMMED = "The history no longer has this write.";
+
+/** @type {Review | null} */
+let opened = null;
+keepCurrent({ load: () => opened?.dropErased(), poll: () => opened?.dropErased() });
+
+/**
+ * Removes the values of a step that a later read no longer returns. The step keeps the index that
+ * the user has reviewed, so a concurrent change still stops the undo.
+ * @param {Step} step
+ * @param {Step} later
+ * @returns {boolean} Whether the step has changed.
+ */
+function dropValues(step, later) {
+  const { before, after, current } = step;
+  if (later.before?.Missing && !before?.Missing) Object.assign(step, later);
+  else if (later.after?.Missing && !after?.Missing) step.after = later.after;
+  // The changes of this write do not show whether a value that followed it was erased.
+  if (step.current?.Value && step.current.ModifyIndex !== later.current?.ModifyIndex) {
+    step.current = { ...step.current, Value: null, Missing: "replaced" };
+  }
+  return step.before !== before || step.after !== after || step.current !== current;
+}
 
 /** One use of the dialog. All state is here; the elements only display it. */
 export class Review {
@@ -42,6 +67,10 @@ export class Review {
 
   /** @type {string[]} The marks that keys inherit before they are moved back. */
   #inherited = [];
+  /** @type {Step[]} The steps on the screen. `steps` is newer after a click on Undo. */
+  #listed = [];
+  /** The prefix under which the steps were read. */
+  #prefix = "";
   #dialog = element("review-box", HTMLDialogElement);
   /** Aborts the current reads or writes. */
   #work = new AbortController();
@@ -62,11 +91,37 @@ export class Review {
   }
 
   async open() {
+    opened = this;
     this.#listen();
     this.#present([]);
     this.#dialog.showModal();
     const steps = await this.#read("reading");
     if (steps) this.#present(steps);
+  }
+
+  /** Removes erased values from the dialog. Choices and expanded rows stay. */
+  async dropErased() {
+    const listed = this.#listed;
+    if (!listed.length) return;
+    const steps = new Map(listed.map((step) => [step.key, step]));
+    const { signal } = new AbortController();
+    try {
+      for await (const { Changes } of pagesOfChanges(this.#prefix, this.write.index, signal)) {
+        if (opened !== this || listed !== this.#listed) return;
+        const dropped = Changes.filter((change) => {
+          const step = steps.get(change.Key);
+          return step && dropValues(step, stepOf(change));
+        });
+        if (!dropped.length) continue;
+        drawKeys({ steps: listed, isSensitive: this.isSensitive });
+        this.#replan();
+      }
+    } catch (error) {
+      if (failureOf(error).status !== 410) throw error;
+      if (opened !== this || this.progress) return;
+      this.problem = TRIMMED;
+      this.#present([]);
+    }
   }
 
   /** Replaces the event handlers of the previous review. */
@@ -83,7 +138,10 @@ export class Review {
     // Navigation or a second Escape closes the dialog, but writes in progress must be reported.
     this.#dialog.onclose = () => {
       if (this.isWriting) this.#dialog.showModal();
-      else if (!this.#dialog.open) this.#work.abort();
+      else if (!this.#dialog.open) {
+        this.#work.abort();
+        this.#present([]);
+      }
     };
   }
 
@@ -114,6 +172,7 @@ export class Review {
    */
   #present(steps) {
     this.steps = steps;
+    this.#listed = steps;
     this.choices = { onConflict: "", revivesExpired: false };
     this.acceptsSplitMove = false;
     drawKeys(this);
@@ -129,7 +188,8 @@ export class Review {
       return await readUndo("", this.write.index, options);
     } catch (error) {
       if (failureOf(error).status !== 403) throw error;
-      return readUndo(this.write.prefix, this.write.index, options);
+      this.#prefix = this.write.prefix;
+      return readUndo(this.#prefix, this.write.index, options);
     }
   }
 
@@ -160,7 +220,7 @@ export class Review {
       return signal.aborted ? null : undo.steps;
     } catch (error) {
       const { status, message } = failureOf(error);
-      this.problem = status === 410 ? "The history no longer has this write." : message;
+      this.problem = status === 410 ? TRIMMED : message;
       return null;
     } finally {
       this.progress = null;

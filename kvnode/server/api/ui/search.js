@@ -2,9 +2,10 @@
 
 import { DeletedKeys } from "./deleted.js";
 import { keepCurrent } from "./freshness.js";
-import { linkOf, listedNames, listedPrefix, listFound } from "./keys.js";
+import { linkOf, listedIndex, listedNames, listedPrefix, listFound } from "./keys.js";
 import { apiRequest, hashOf, readPage, routePath } from "./api.js";
 import { $, counted, make, toast } from "./dom.js";
+import { readIndexes } from "./previews.js";
 import { MASK, readMarks } from "./sensitive.js";
 
 const PAGE_NAMES = 10_000; // per request
@@ -15,10 +16,12 @@ const CONTEXT_CHARACTERS = 12; // before a match, so that it stays visible in a 
 let running = null; // aborts the current search
 let isComplete = true; // whether the list holds the final results for the typed text
 let deleted = null; // the `DeletedKeys`, while they are listed
+let dropReplaced = null; // while values are searched: removes the excerpts of values that have been replaced since
 
 // Ends the current search, and returns the signal of a new one. Check it after every await.
 function begin() {
   running?.abort();
+  dropReplaced = null;
   running = new AbortController();
   return running.signal;
 }
@@ -45,21 +48,33 @@ function excerptOf({ Number: number, Before, Match, After }) {
 async function searchValues(level, wanted, hits, signal) {
   const pattern = encodeURIComponent(wanted.replace(/[\\.+*?()|[\]{}^$]/g, "\\$&"));
   const path = `${routePath("search", level)}?pattern=${pattern}&ignore_case&only=values&limit=${PAGE_MATCHES}`;
-  const lines = new Map();
+  const lines = new Map(); // the first matching line of each hit, with the `index` of its value
+  let [results, checkedAt] = [null, listedIndex()];
+  // Only a replaced value can be erased. Comparing indexes costs much less than searching again.
+  dropReplaced = async () => {
+    const [now, keys, wasComplete] = [listedIndex(), [...lines.keys()], isComplete];
+    if (now === checkedAt || !results) return;
+    const indexes = await readIndexes(keys);
+    for (const key of keys) if (indexes.get(key) !== lines.get(key)?.index) lines.delete(key);
+    if (wasComplete) checkedAt = now;
+    if (!signal.aborted) listFound(results);
+  };
   for (let [after, missed] = ["", 0]; after !== null && hits.length < FOUND_MAX;) {
     const response = await apiRequest("GET", path + (after && `&after=${after}`), { signal });
     if (!response.ok) throw new Error("/search/ was not found. A proxy may block it.");
-    for (const { Key, Lines: [line] } of await response.json()) {
-      if (line) hits.push(Key);
-      else missed += 1;
-      lines.set(Key, line);
+    for (const { Key, ModifyIndex: index, Lines: [line] } of await response.json()) {
+      if (line) {
+        hits.push(Key);
+        lines.set(Key, { ...line, index });
+      } else missed += 1;
     }
     const isSensitive = await readMarks();
     if (signal.aborted) return;
     after = response.headers.get("X-Kvnode-Next-After");
-    listFound({
+    listFound(results = {
       names: hits,
-      detailsOf: (name) => (isSensitive(name) ? [make("span", { className: "preview" }, MASK)] : excerptOf(lines.get(name))),
+      detailsOf: (name) => (lines.has(name) && !isSensitive(name) ? excerptOf(lines.get(name))
+        : [make("span", { className: "preview" }, lines.has(name) ? MASK : "(changed since the search)")]),
       note: `Found in ${counted(hits.length, "value")}${stateOf(after, hits)}${missed ? ` Too large to search for this text: ${counted(missed, "value")}.` : ""}`,
     });
   }
@@ -78,7 +93,9 @@ async function search() {
     else listFound(null);
     if (!signal.aborted && wanted === $("filter").value) isComplete = true;
   } catch (error) {
-    if (!signal.aborted) listFound({ names: hits, note: `Search failed: ${error.message}` });
+    if (signal.aborted) return;
+    dropReplaced = null;
+    listFound({ names: hits, note: `Search failed: ${error.message}` });
   }
 }
 
@@ -140,6 +157,7 @@ export function startSearch() {
   $("deleted").addEventListener("click", toggleDeleted);
   keepCurrent({
     load: () => listedPrefix() !== null && (deleted ? listDeleted() : search()),
+    poll: () => dropReplaced?.(),
     forget(isNewUser) {
       begin();
       if (isNewUser) $("search").reset();

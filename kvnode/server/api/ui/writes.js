@@ -12,7 +12,7 @@ import { ago } from "./timestamps.js";
  * @property {string} [TTL]
  * @property {string} [Session]
  * @property {number} [ModifyIndex]
- * @property {"purged" | "trimmed"} [Missing]
+ * @property {"purged" | "trimmed" | "replaced"} [Missing] Only `review.js` sets "replaced".
  */
 
 /**
