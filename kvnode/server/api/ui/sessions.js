@@ -50,6 +50,8 @@ function waitRow({ ID }, key) {
   return make("li", { key }, make("span", {}, "Waits for a slot of ", link(hashOf(prefix), prefix)));
 }
 
+const queueRow = (key) => make("li", { key }, make("span", {}, "Waits for ", link(keyHashOf(key), key)));
+
 const DELAY_COLUMNS = [
   ["Key", ({ Key }) => link(keyHashOf(Key), Key), "name"],
   ["State", ({ Seconds }) => `Cannot be locked until ${formatDuration(`${Seconds}s`)} after its session ended`],
@@ -73,9 +75,12 @@ export async function locksView() {
   sessions.sort((a, b) => (ages.get(b.ID) ?? -1) - (ages.get(a.ID) ?? -1) || byTie(a, b));
 
   const mayHoldMore = isTruncated || !seesAllKeys;
-  // The node counts the sessions in a lock's queue, but does not name them.
   const awaited = locks.filter(({ Key, Session, Waiters }) => Waiters && !Key.endsWith(Session)).map(({ Key }) => Key);
-  const idle = (mayHoldMore ? "Holds no listed lock" : "Holds no lock") + (awaited.length ? `; may be waiting for ${named(awaited)}` : "");
+  // Null if the waiters are only counted: there are thousands, or this node or the leader has release 0.10.0.
+  const waiters = awaited.length ? await getJson("api/lock-waiters").catch(() => null) : [];
+  const queued = Map.groupBy(waiters ?? [], ({ Session }) => Session);
+  const awaitedBy = (session) => (queued.get(session.ID) ?? []).map(({ Key }) => Key);
+  const idle = (mayHoldMore ? "Holds no listed lock" : "Holds no lock") + (waiters ? "" : `; may be waiting for ${named(awaited)}`);
   const lockRow = (session, { Key, HeldSeconds, Waiters, IsWaiting }) => IsWaiting ? waitRow(session, Key) : make("li", { key: Key },
     make("span", {}, link(keyHashOf(Key), Key), quiet([
       HeldSeconds === undefined ? "age unknown" : `held for ${atLeast(HeldSeconds)}`,
@@ -87,14 +92,15 @@ export async function locksView() {
     return origin ? make("span", { className: "stack" }, Description || origin, ...[Description && origin, Accessor].filter(Boolean).map((text) => code(text))) : quiet("unknown");
   };
   const columns = [
-    ["Locks", (session) => (held.has(session.ID) ? make("ul", { className: "locks" }, ...held.get(session.ID).map((lock) => lockRow(session, lock)))
+    ["Locks", (session) => (held.has(session.ID) || queued.has(session.ID)
+      ? make("ul", { className: "locks" }, held.get(session.ID)?.map((lock) => lockRow(session, lock)), awaitedBy(session).map(queueRow))
       : quiet(idle)), "wide"],
     ["Session", sessionCell],
     ...may.readCluster ? [["Creator", creatorOf]] : [],
     ["", (session) => (granted.has(toDestroy(session))
       ? button("Destroy session", () => destroy(session, keysOf(session), mayHoldMore), "danger", `Destroy session ${session.ID}`) : ""), "buttons"],
   ];
-  const textOf = (session) => [session.Name, session.ID, session.Node, ...keysOf(session), ...Object.values(creators.get(session.ID) ?? {})];
+  const textOf = (session) => [session.Name, session.ID, session.Node, ...keysOf(session), ...awaitedBy(session), ...Object.values(creators.get(session.ID) ?? {})];
   return {
     title: "Sessions and locks",
     filter: "Filter by key, session, creator or node",

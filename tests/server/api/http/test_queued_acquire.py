@@ -45,6 +45,7 @@ class Contender:
         await self._other.put(f"session/destroy/{self.session}")
 
 
+WAITERS = "/ui/api/lock-waiters"
 HELD, TURN, WAITING = (True, "attempted"), (False, "turn"), (False, "waiting")
 
 
@@ -292,6 +293,28 @@ async def test_place_and_count_need_access_to_the_key(virtual_time):
         await holder.release()
         assert await wait == TURN
         assert await writer.request() == HELD
+
+
+async def test_waiter_is_named_only_with_access_to_the_key_and_the_session(virtual_time):
+    sessions, key = 'session_prefix "" { policy = "write" }\n', 'key "lock" { policy = "write" }\n'
+    async with Balanced(**ACLS) as servers:
+        holder, waiter = await Contender(servers, 0), await Contender(servers, 1)
+        await holder.request()
+        assert await servers.get(WAITERS) == []
+        assert await waiter.request("0s") == WAITING
+        named = [{"Key": "lock", "Session": waiter.session}]
+        for rules, expected in ((sessions + key, named), (sessions, []), (key, [])):
+            assert await servers.get(WAITERS, await servers.token(rules)) == expected
+
+
+async def test_waiters_are_only_counted_if_their_names_exceed_a_message(servers, line, monkeypatch):
+    holder, first, second = line
+    monkeypatch.setattr(queues, "ARRAY_LEN_MAX", 2)
+    assert await first.request("0s") == WAITING
+    assert len(await servers.get(WAITERS)) == 1
+    assert await second.request("0s") == WAITING
+    assert await servers.get(WAITERS) is None
+    assert (await holder.client.get("session/locks?waiters"))[0]["Waiters"] == 2
 
 
 async def test_count_is_omitted_without_a_leader(servers, line):

@@ -10,7 +10,7 @@ up. Consecutive unused turns therefore start a *rush*, a limited time in which t
 
 from bisect import bisect_left, insort
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial
@@ -24,6 +24,7 @@ from kvnode.server.core.raft.types import NodeId
 from kvnode.server.core.store.commands.base import DECLARATIONS, Command
 from kvnode.server.core.store.commands.txn import Txn, Verb
 from kvnode.server.core.store.encoding.validation import is_session_id
+from kvnode.server.core.wire_limits import ARRAY_LEN_MAX
 from kvnode.server.replication.ports import Done, Timer
 from kvnode.server.replication.replica.locks.outsiders import HEAD_START_S, Outsiders
 from kvnode.server.replication.replica.node import NodeContext
@@ -41,6 +42,7 @@ _RUSH_IDLE_S: Final = 0.02
 _RUSH_FACTOR: Final = 4
 """A rush lasts this many times as long as those turns, which therefore take at most a fifth of the time."""
 _LOCK_DELAY_POLL_S: Final = 0.1
+_DIGEST_BYTES: Final = 12
 _RELEASE: Final = [Verb.CHECK_SESSION, Verb.DELETE]
 _TICKET: Final = attrgetter("ticket")
 
@@ -78,7 +80,16 @@ class Wake(NamedTuple):
 
 def key_digest(key: bytes) -> bytes:
     """Return the name of a key in ``LockQueues.lengths``, which must fit into one message."""
-    return blake2b(key, digest_size=12).digest()
+    return blake2b(key, digest_size=_DIGEST_BYTES).digest()
+
+
+def named_waiters(lengths: Sequence[tuple[bytes, int]]) -> dict[bytes, list[bytes]] | None:
+    """Return the IDs of the waiting sessions by ``key_digest``, or None if the leader only counts them."""
+    named: dict[bytes, list[bytes]] = {}
+    for name, _ in lengths:
+        if session := name[_DIGEST_BYTES:]:
+            named.setdefault(name[:_DIGEST_BYTES], []).append(session)
+    return named if named or not any(length for _, length in lengths) else None
 
 
 @dataclass(slots=True, eq=False)
@@ -212,12 +223,17 @@ class LockQueues:
         return "" if pair is None else pair.session
 
     def lengths(self) -> list[tuple[bytes, int]]:
-        """Return the ``key_digest`` of each queue, and the number of sessions that are waiting in it."""
-        now = self._node.scheduler.time()
-        return [
-            (queue.digest, sum(now < place.absent_from for place in queue.line))
-            for queue in self._queues.values()
-        ]
+        """Return the ``key_digest`` of each queue, and the number of sessions that are waiting in it.
+
+        If all fit into one message, each of those sessions adds a pair: the digest followed by its ID,
+        and 0. Release 0.10.0 sends no such pairs, and ignores them because they match no digest.
+        """
+        now, counts, names = self._node.scheduler.time(), [], []
+        for queue in self._queues.values():
+            waiting = [place.session for place in queue.line if now < place.absent_from]
+            counts.append((queue.digest, len(waiting)))
+            names += [(queue.digest + session.encode(), 0) for session in waiting]
+        return counts + names if len(counts) + len(names) <= ARRAY_LEN_MAX else counts
 
     # -- events -----------------------------------------------------------------------------------
 

@@ -7,7 +7,7 @@ through a load balancer. So add fields, and do not change the meaning of existin
 import json
 from base64 import b64encode
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from operator import attrgetter
 from typing import Any, Final
@@ -17,7 +17,7 @@ from kvnode.common.net.documents.usage import QuotaJson, describe_if_full, fulln
 from kvnode.server.api.http.context import HttpContext
 from kvnode.server.api.http.listing.json_stream import Document, Items, never_reused
 from kvnode.server.api.http.messages import JSON_TYPE, Response, dump_json
-from kvnode.server.api.http.operations import Listing, Read, Request
+from kvnode.server.api.http.operations import Listing, Read, ReplicaCall, Request
 from kvnode.server.api.http.parameters import FLAG, STALE, Parameter
 from kvnode.server.api.http.route_permissions import OPERATOR_READ, data_permissions_only
 from kvnode.server.api.http.router import Group, Route, declare
@@ -41,11 +41,13 @@ from kvnode.server.core.store.encoding.catalog import (
 from kvnode.server.core.store.encoding.records import (
     DELAYS,
     KV,
+    SESSIONS,
     decode_delay,
     decode_key,
     key_range,
 )
 from kvnode.server.core.store.view import View
+from kvnode.server.replication.replica.locks.queues import key_digest, named_waiters
 
 NAMES_MAX: Final = 200
 """Keys or permissions per request."""
@@ -76,6 +78,7 @@ def routes(context: HttpContext) -> tuple[Route, ...]:
         Route("POST", api + "permissions", permissions),
         Route("GET", api + "folders", folders),
         Route("GET", api + "limits", partial(limits, context)),
+        Route("GET", api + "lock-waiters", lock_waiters, consul_path="/v1/session/locks"),
         Route(
             "GET",
             api + "lock-delays",
@@ -180,6 +183,31 @@ def lock_delays(context: HttpContext, request: Request) -> Read:
         data_version=never_reused,
     )
     return Read(request.options.validated(), lambda *_: Listing(document))
+
+
+def lock_waiters(request: Request) -> ReplicaCall:
+    """List the sessions in the queues of held locks, or null if unknown (internal to the web UI)."""
+    options = request.options.validated()
+
+    def each(named: dict[bytes, list[bytes]], view: View) -> _Summary:
+        for lock in view.each_lock():
+            yield None
+            if lock is not None:
+                key = lock[1].decode(errors="replace")
+                for session in named.get(key_digest(lock[1]), ()):
+                    is_visible = view.get(SESSIONS + session) is not None
+                    yield {"Key": key, "Session": session.decode()} if is_visible else None
+
+    def read(lengths: Sequence[tuple[bytes, int]] | None) -> Read:
+        if lengths is None or (named := named_waiters(lengths)) is None:
+            return Read(options, lambda *_: Response(200, JSON_TYPE, b"null"))
+        document = Document(
+            ("lock-waiters", key_digest(repr(named).encode())),
+            lambda view: (view.meta.kv_index, Items(each(named, view))),
+        )
+        return Read(options, lambda *_: Listing(document))
+
+    return ReplicaCall(lambda replica, done: replica.lock_turns.lengths(done), read)
 
 
 def full_quotas(request: Request) -> Read:
