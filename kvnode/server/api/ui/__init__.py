@@ -5,6 +5,7 @@ needs. The files are plain ES modules, with no build step. Each begins with its 
 lists and pages from their data, and ``index.html`` has the frame and the forms.
 
 ===========  ==========================================================================================
+Loading      ``loader.js``, and ``outdated.js`` and ``outdated.css`` for the pages of release 0.10.0
 Frame        ``app.js`` (entry point and routing), ``freshness.js``, ``page.js``, ``dom.js``,
              ``timestamps.js``
 Requests     ``api.js``, ``reasons.js``, ``watch.js``, ``permissions.js``, ``sign-in.js``, ``oidc.js``,
@@ -32,6 +33,8 @@ Invariants
 - A module that holds data registers with ``freshness.js``, which polls it, marks it as out of date, renews
   it on Refresh and after the user's own change, and removes it
   when the token or its rights change.
+- A purge wakes no blocking query, so a view that holds a replaced value polls, and drops it once it is erased.
+- A page runs the files of one release. Their URLs contain a digest, and all are loaded before it starts.
 - Only ``redraw`` changes the children of an element that it has rendered, and rows have keys.
 - Stored data is inserted as text, never as markup.
 - A sensitive value and its size are displayed only after a click on Reveal. The mask is never a value.

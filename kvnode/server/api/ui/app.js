@@ -203,6 +203,8 @@ function reloadView() {
   }
 }
 
+$("loading").remove();
+$("console").hidden = false;
 $("refresh").addEventListener("click", refresh);
 $("create").addEventListener("click", create);
 $("skip").addEventListener("click", focusMain);

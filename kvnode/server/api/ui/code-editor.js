@@ -7,6 +7,7 @@ import {
   lineNumbers, search, searchKeymap, StateEffect, StateField, syntaxHighlighting, tags, Transaction, yamlLanguage,
 } from "./codemirror.min.js";
 import { $ } from "./dom.js";
+import * as yaml from "./js-yaml.min.js";
 
 const MERGED_KEYS_MAX = 1_000_000; // more would freeze the page
 const YAML_LIMIT = /exceeded max|abnormal merge/; // js-yaml's errors for valid text that is too complex
@@ -204,8 +205,7 @@ customElements.define("code-editor", CodeEditor);
 // --- JSON and YAML validation ---------------------------------------------------------------------------
 
 // Parses YAML, accepting application-specific tags such as `!Ref`.
-async function readYaml(text) {
-  const yaml = await import("./js-yaml.min.js");
+function readYaml(text) {
   const mapTag = yaml.legacyMapTag; // the default rejects a collection as a key, as in `a: {{ placeholder }}`
   const schema = yaml.CORE_SCHEMA.withTags(
     mapTag, yaml.binaryTag, yaml.mergeTag, yaml.omapTag, yaml.pairsTag, yaml.setTag, yaml.timestampTag,
@@ -216,10 +216,10 @@ async function readYaml(text) {
 
 // Returns null for valid text. Otherwise returns the error's `reason` and its offset `at` (null if unknown), or
 // `isUnchecked`.
-async function problemIn(text, language) {
+function problemIn(text, language) {
   try {
     if (language === "json") JSON.parse(text);
-    else await readYaml(text);
+    else readYaml(text);
     return null;
   } catch (error) {
     if (YAML_LIMIT.test(error.reason)) return { isUnchecked: true, at: null };
@@ -231,17 +231,16 @@ async function problemIn(text, language) {
 }
 
 // Returns a description of the syntax error if `after` would replace the valid JSON or YAML `before`, and otherwise "".
-export async function describeBreakage(key, before, after) {
+export function describeBreakage(key, before, after) {
   const language = before.bytes || !before.text.trim() ? "" : languageOf(key, before.text);
-  const problem = language && (after.bytes ? { reason: "it is binary" } : await problemIn(after.text, language));
-  if (!problem || problem.isUnchecked || await problemIn(before.text, language)) return "";
+  const problem = language && (after.bytes ? { reason: "it is binary" } : problemIn(after.text, language));
+  if (!problem || problem.isUnchecked || problemIn(before.text, language)) return "";
   return `The stored value is valid ${language.toUpperCase()}, but the new one is not: ${problem.reason}.`;
 }
 
 let timer;
-async function check(text, language) {
-  const problem = await problemIn(text, language);
-  if (text !== $("value").value) return; // the text has changed since
+function check(text, language) {
+  const problem = problemIn(text, language);
   const place = problem && problem.at !== null ? `line ${$("value").markSyntaxError(problem.at)}: ` : "";
   $("check").className = problem?.isUnchecked ? "check quiet" : problem ? "check bad" : "check good";
   $("check").textContent = problem?.isUnchecked ? "Too complex to validate"

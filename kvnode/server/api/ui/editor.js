@@ -353,7 +353,7 @@ async function save() {
   let problem = "";
   try {
     checkFlags(sent.flags);
-    const breakage = began.index ? await describeBreakage(name, began, sent) : "";
+    const breakage = began.index ? describeBreakage(name, began, sent) : "";
     if (breakage && !confirm(`${breakage}\n\nSave ${name} anyway?`)) throw new Error("Not saved.");
     written = await write(name, began, sent);
     if (!written) {

@@ -39,6 +39,9 @@ _RECORD_TOASTS = """new MutationObserver(() => {
   if (toast && !toast.hidden) window.lastToast = toast.textContent;
 }).observe(document, { subtree: true, childList: true, attributeFilter: ['hidden'] })"""
 """A toast disappears after a few seconds, possibly between two polls."""
+_IMPORT_MODULE = """window.importModule = (name) =>
+  import(new URL(name, document.querySelector('script').src))"""
+"""Imports a module of the running page, whose URL contains the version of the UI."""
 _AIM = """(selector) => {
   const element = document.querySelector(selector);
   if (!element?.checkVisibility() || element.disabled) return null;
@@ -143,7 +146,9 @@ class Tab:
 
     async def open(self, url: str) -> None:
         await self.call("Page.navigate", url=url)
-        await self.until("document.readyState === 'complete'")
+        await self.until(
+            "document.readyState === 'complete' && !document.getElementById('loading')"
+        )
 
     async def click(self, selector: str) -> None:
         """Click the centre of an element, once it is enabled and no other element covers it."""
@@ -251,7 +256,8 @@ class Browser:
         tab = Tab(await self._session.ws_connect(address, max_msg_size=0))
         for domain in ("Page", "Runtime", "Log", "Network"):
             await tab.call(f"{domain}.enable")
-        await tab.call("Page.addScriptToEvaluateOnNewDocument", source=_RECORD_TOASTS)
+        for source in (_RECORD_TOASTS, _IMPORT_MODULE):
+            await tab.call("Page.addScriptToEvaluateOnNewDocument", source=source)
         try:
             yield tab
         finally:

@@ -321,7 +321,7 @@ async def test_filter_of_changes_states_its_reach_and_outlasts_errors(site: Site
     await tab.type("#changes-author", "half typed")
     await tab.type("#page-filter", "/first")
     await site.wait_for_text("searches only the names listed in 100 changes")
-    await tab.run("import('./freshness.js').then(({ renew }) => renew())")
+    await tab.run("importModule('freshness.js').then(({ renew }) => renew())")
     assert await tab.run("document.getElementById('changes-author').value") == "half typed"
     await tab.click("[aria-label='Show older']")
     await site.wait_for_text(f"{site.prefix}first")

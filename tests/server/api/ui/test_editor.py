@@ -587,5 +587,7 @@ async def test_key_page_is_legible(site: Site, scheme: str) -> None:
 async def test_durations_are_shortened(site: Site) -> None:
     await site.tab.open(f"{site.url}/ui/")
     short = {"15000ms": "15s", "90500ms": "1m30.5s", "24h0m0s": "24h", "100ms": "100ms", "": ""}
-    script = f"import('./timestamps.js').then((module) => {list(short)}.map(module.formatDuration))"
+    script = (
+        f"importModule('timestamps.js').then((module) => {list(short)}.map(module.formatDuration))"
+    )
     assert await site.tab.run(script) == list(short.values())

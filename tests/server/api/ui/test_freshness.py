@@ -174,7 +174,7 @@ async def test_dialogs_close_with_their_token_unless_they_have_edits(site: Site)
     tab = site.tab
     policy = await call(site, "PUT", "acl/policy", {"Name": f"{site.prefix[:-1]}-shown"})
     (own,) = (await token_for(site, 'acl = "write"'))["Policies"]
-    edit = f"import('./acl-editor.js').then(({{ editAcl }}) => editAcl('policy', '{policy['ID']}'))"
+    edit = f"importModule('acl-editor.js').then(({{ editAcl }}) => editAcl('policy', '{policy['ID']}'))"
     await tab.open(f"{site.url}/ui/#acls")
     for script, typed, remaining in (
         ("document.getElementById('access').click()", "", []),

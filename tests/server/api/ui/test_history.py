@@ -118,7 +118,7 @@ async def test_revision_is_loaded_although_a_later_read_overtakes_it(site: Site)
     await site.hold("path.includes('?history') && window.event?.type === 'click'")
     await tab.click("#revisions li:last-child .writes")
     await tab.until("window.go")
-    await tab.run("import('./freshness.js').then(({ renew }) => renew())")
+    await tab.run("importModule('freshness.js').then(({ renew }) => renew())")
     await tab.run("window.go()")
     await tab.until("document.getElementById('value').value === 'one'")
 
@@ -137,7 +137,7 @@ async def test_value_that_another_user_erased_leaves_the_diff_and_the_undo_histo
     await site.nodes.session.delete(f"{site.url}/history/{site.prefix}x")
     await site.put("x", "three")  # the value that this replaces is not erased
     await tab.until("document.getElementById('value').value === 'three'")
-    await tab.run("import('./freshness.js').then(({ renew }) => renew())")
+    await tab.run("importModule('freshness.js').then(({ renew }) => renew())")
     await tab.wait_for_text("One of these values was erased")
     await tab.press("Escape", 27)
     await tab.click("#value")

@@ -82,7 +82,7 @@ async def test_every_list_is_filtered_and_refreshed_with_its_rows_open(site: Sit
         if field:
             await tab.type(field, watched)
             await tab.until(f"{names}.every((each) => each === '{watched}')")
-            await tab.run("import('./freshness.js').then(({ renew }) => renew())")
+            await tab.run("importModule('freshness.js').then(({ renew }) => renew())")
             assert await tab.run(f"{is_kept} && watched.open !== false"), place
             assert await tab.run(f"document.querySelector('{field}').value") == watched
             await tab.type(field, "item")

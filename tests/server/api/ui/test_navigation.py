@@ -283,7 +283,7 @@ async def test_late_failure_of_an_earlier_read_leaves_the_key_open(site: Site) -
     await site.open("late")
     await site.tab.until("document.getElementById('value').value === 'known'")
     assert await site.tab.run("""(async () => {
-      const { openKey, openedKey } = await import("./editor.js");
+      const { openKey, openedKey } = await importModule("editor.js");
       const [name, send] = [openedKey(), window.fetch];
       let fail;
       const failure = new Promise((_, reject) => { fail = reject; });

@@ -165,7 +165,7 @@ async def test_unsaved_edit_outlasts_a_second_sign_in(company: Company, tab: Tab
     secret = await tab.run("sessionStorage.getItem('kvnode-token')")
     logout = f"{cluster.nodes[0].url}/v1/acl/logout"
     await cluster.session.post(logout, headers={"X-Consul-Token": secret})
-    await tab.run("import('./freshness.js').then(({ renew }) => renew())")
+    await tab.run("importModule('freshness.js').then(({ renew }) => renew())")
     await tab.click("#providers button")  # the provider still has her session
     await tab.click("#save")
     await tab.wait_for_text("Saved.")

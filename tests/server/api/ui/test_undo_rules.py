@@ -87,8 +87,8 @@ CASES = {
     "deleted-with-ttl": Case(["PUT a?ttl=1h 1", "*DELETE a"], "+a"),
 }
 PLAN_IN_BROWSER = """async (prefix, index, choices) => {
-  const { readUndo } = await import("./restore.js");
-  const { planUndo } = await import("./undo-plan.js");
+  const { readUndo } = await importModule("restore.js");
+  const { planUndo } = await importModule("undo-plan.js");
   const plan = planUndo((await readUndo(prefix, index)).steps, choices);
   const writes = plan.writes.map(({ key, before }) => (before ? "+" : "-") + key);
   return [writes, plan.skipped.map(({ key }) => key), plan.splitsMove, plan.isPartial];

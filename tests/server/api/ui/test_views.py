@@ -148,7 +148,7 @@ async def test_graphs_stay_with_one_node_behind_a_load_balancer(site: Site) -> N
         """Load the graphs from a node, and return the first one's caption and figure."""
         sample = {"time": 1, "traffic": {"reads": reads}, "latency": {}, "commits": {}, "lag": {}}
         await tab.run(f"window.activity = {json.dumps([node, [sample]])}")
-        await tab.run("import('./graphs.js').then((graphs) => graphs.loadGraphs())")
+        await tab.run("importModule('graphs.js').then((graphs) => graphs.loadGraphs())")
         return await tab.texts(".chart:first-child :is(.quiet, b)")
 
     await tab.open(f"{site.url}/ui/#nodes")  # this view does not load the graphs
@@ -270,7 +270,7 @@ async def test_readme_screenshot_can_be_taken(site: Site) -> None:
         await call(site, "catalog/deregister", {"Node": f"app-{number}"})
 
 
-async def test_lock_shows_the_number_of_its_waiters(site: Site) -> None:
+async def test_only_the_waiter_of_a_lock_is_shown_as_waiting(site: Site) -> None:
     async def create() -> str:
         async with site.nodes.session.put(f"{site.url}/v1/session/create") as response:
             return (await response.json())["ID"]
@@ -283,18 +283,25 @@ async def test_lock_shows_the_number_of_its_waiters(site: Site) -> None:
         async with site.nodes.session.get(f"{site.url}/v1/session/locks?waiters") as response:
             return any(lock["Waiters"] for lock in await response.json())
 
-    holder, waiter = await create(), await create()
+    async def locks_of(session: str) -> str:
+        return (await site.tab.texts(f"tr:has([aria-label$='{session}']) [data-label=Locks]"))[0]
+
+    holder, waiter, idle = await create(), await create(), await create()
     await site.put("a", "held", f"acquire={holder}")
     waiting = asyncio.create_task(put(f"kv/{site.prefix}a?acquire={waiter}&queue=60s"))
     await until(is_queued)
     await site.tab.open(f"{site.url}/ui/#locks")
-    for text in (
-        "1 waiting",
-        "held for at least",
-        "127.0.0.1 via",
-        f"may be waiting for {site.prefix}a",
-    ):
+    for text in ("1 waiting", "held for at least", "127.0.0.1 via"):
         await site.wait_for_text(text)
-    for session in (waiter, holder):
-        await put(f"session/destroy/{session}")
+    assert await locks_of(waiter) == f"Waits for {site.prefix}a"
+    assert await locks_of(idle) == "Holds no lock"
+
+    # Release 0.10.0 does not name the waiters.
+    await site.tab.call("Network.setBlockedURLs", urls=["*/api/lock-waiters"])
+    await site.wait_for_text(f"may be waiting for {site.prefix}a")
+    await put(f"session/destroy/{waiter}")
     await waiting
+    await site.wait_for_text("0 waiting")
+    assert await locks_of(idle) == "Holds no lock"
+    for session in (idle, holder):
+        await put(f"session/destroy/{session}")

@@ -16,6 +16,7 @@ _TYPES = {
     "css": b"Content-Type: text/css; charset=utf-8\r\n",
     "svg": b"Content-Type: image/svg+xml\r\n",
 }
+_IMMUTABLE = b"max-age=31536000, immutable"
 _UI_HEAD = (
     b"Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; "
     b"img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'self'; "
@@ -26,18 +27,40 @@ _UI_HEAD = (
 
 @cache
 def ui_files() -> dict[bytes, tuple[bytes, bytes]]:
-    """Load the web UI's files once, and return the header lines and the content by file name."""
+    """Load the web UI's files once, and return the header lines and the content by path.
+
+    Scripts and style sheets are in a folder that is named after a digest of all files, so a page
+    never gets those of another release from a load balancer.
+    """
+    sources = {
+        item.name: item.read_bytes()
+        for item in sorted(resources.files("kvnode.server.api.ui").iterdir(), key=str)
+        if item.name.rpartition(".")[2] in _TYPES
+    }
+    version = _digest(b"".join(name.encode() + _digest(each) for name, each in sources.items()))
+    stubs = {kind: sources.pop(f"outdated.{kind}") for kind in ("js", "css")}
+    assets = " ".join(name for name in sources if name.endswith((".js", ".css"))).encode()
     files = {}
-    for item in resources.files("kvnode.server.api.ui").iterdir():
-        kind = _TYPES.get(item.name.rpartition(".")[2])
-        if kind is not None:
-            content = item.read_bytes()
-            tag = blake2b(content, digest_size=12).hexdigest().encode()
-            # The file names are not versioned, so browsers must revalidate; an unchanged file gets 304.
-            head = kind + _UI_HEAD + b'ETag: "%b"\r\nCache-Control: no-cache\r\n' % tag
-            files[item.name.encode()] = (head, content)
+    for name, content in sources.items():
+        path, kind = name.encode(), name.rpartition(".")[2]
+        if kind in stubs:
+            files[version + b"/" + path] = _file(kind, content, _IMMUTABLE)
+            # Release 0.10.0 loads its YAML parser on demand, when the page may have unsaved edits.
+            files[path] = _file(kind, content if name == "js-yaml.min.js" else stubs[kind])
+        else:
+            page = content.replace(b"{version}", version).replace(b"{files}", assets)
+            files[path] = _file(kind, page)
     files[b"oidc/callback"] = files.pop(b"oidc-callback.html")  # the path of Consul's UI
     return files
+
+
+def _digest(content: bytes) -> bytes:
+    return blake2b(content, digest_size=12).hexdigest().encode()
+
+
+def _file(kind: str, content: bytes, caching: bytes = b"no-cache") -> tuple[bytes, bytes]:
+    head = b'ETag: "%b"\r\nCache-Control: %b\r\n' % (_digest(content), caching)
+    return _TYPES[kind] + _UI_HEAD + head, content
 
 
 def routes(*, ui: bool, root: bool) -> tuple[Route, ...]:
