@@ -33,7 +33,7 @@ Invariants
 - A module that holds data registers with ``freshness.js``, which polls it, marks it as out of date, renews
   it on Refresh and after the user's own change, and removes it
   when the token or its rights change.
-- A purge wakes no blocking query, so a view that holds a replaced value polls, and drops it once it is erased.
+- A purge wakes no blocking query, so every view that holds a value polls, and drops an erased one.
 - A page runs the files of one release. Their URLs contain a digest, and all are loaded before it starts.
 - Only ``redraw`` changes the children of an element that it has rendered, and rows have keys.
 - Stored data is inserted as text, never as markup.

@@ -1,10 +1,16 @@
 """A browser tab for the web UI, and the node behind it."""
 
 from base64 import b64encode
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any
 
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
 from tests.server.api.ui.browser import Tab
+from tests.support.ports import free_ports
 from tests.support.processes import Cluster
 
 
@@ -80,3 +86,25 @@ class Site:
 
     async def typed(self) -> str:
         return str(await self.tab.run("document.getElementById('value').value"))
+
+
+async def delete(site: Site, path: str, route: str = "v1/kv") -> None:
+    async with site.nodes.session.delete(f"{site.url}/{route}/{site.prefix}{path}") as response:
+        assert response.status == 200, await response.text()
+
+
+async def review(site: Site, index: int) -> None:
+    await site.tab.open(f"{site.url}/ui/#changes/{site.prefix}")
+    await site.tab.click(f"[aria-label='Review or undo write {index}']")
+
+
+@asynccontextmanager
+async def serving(handler: Handler) -> AsyncIterator[int]:
+    runner = web.ServerRunner(web.Server(handler, handler_cancellation=True))  # type: ignore[arg-type]
+    await runner.setup()
+    (port,) = free_ports(1)
+    await web.TCPSite(runner, "127.0.0.1", port).start()
+    try:
+        yield port
+    finally:
+        await runner.cleanup()

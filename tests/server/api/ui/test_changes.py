@@ -6,21 +6,11 @@ from urllib.parse import quote
 import pytest
 
 from kvnode.client.locks import LOCK_FLAGS, SEMAPHORE_FLAGS
-from tests.server.api.ui.sites import Site
+from tests.server.api.ui.sites import Site, delete, review
 from tests.support.processes import running_cluster
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
-
-
-async def delete(site: Site, path: str, route: str = "v1/kv") -> None:
-    async with site.nodes.session.delete(f"{site.url}/{route}/{site.prefix}{path}") as response:
-        assert response.status == 200, await response.text()
-
-
-async def review(site: Site, index: int) -> None:
-    await site.tab.open(f"{site.url}/ui/#changes/{site.prefix}")
-    await site.tab.click(f"[aria-label='Review or undo write {index}']")
 
 
 async def test_write_is_shown_as_text_and_undone_with_flags_and_ttls(site: Site) -> None:

@@ -5,34 +5,18 @@ The browser resolves ``page.test`` to loopback. It does not treat that name as a
 """
 
 import re
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 from aiohttp import web
-from aiohttp.typedefs import Handler
 
 from tests.server.api.ui.browser import Browser
-from tests.server.api.ui.sites import Site
-from tests.support.ports import free_ports
+from tests.server.api.ui.sites import Site, serving
 from tests.support.processes import running_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 
 HOSTS = ("127.0.0.1", "page.test")
-
-
-@asynccontextmanager
-async def serving(handler: Handler) -> AsyncIterator[int]:
-    runner = web.ServerRunner(web.Server(handler, handler_cancellation=True))  # type: ignore[arg-type]
-    await runner.setup()
-    (port,) = free_ports(1)
-    await web.TCPSite(runner, "127.0.0.1", port).start()
-    try:
-        yield port
-    finally:
-        await runner.cleanup()
 
 
 async def other_page(_request: web.Request) -> web.Response:

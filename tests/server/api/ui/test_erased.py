@@ -2,8 +2,7 @@
 
 import pytest
 
-from tests.server.api.ui.sites import Site
-from tests.server.api.ui.test_changes import delete, review
+from tests.server.api.ui.sites import Site, delete, review
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 

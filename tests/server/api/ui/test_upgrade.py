@@ -11,8 +11,7 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from tests.server.api.ui.sites import Site
-from tests.server.api.ui.test_cross_origin import serving
+from tests.server.api.ui.sites import Site, serving
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 
