@@ -266,6 +266,16 @@ async def test_client_above_its_share_races_and_leaves_places_for_others(
     assert await excess.request() == (True, "none")
 
 
+async def test_queues_are_limited_to_the_counts_that_fit_into_a_message(servers, line, monkeypatch):
+    monkeypatch.setattr(queues, "ARRAY_LEN_MAX", 1)
+    _, first, second = line
+    other_holder, excess = [await Contender(servers, 1, key="other") for _ in range(2)]
+    await other_holder.request()
+    assert await first.request("0s") == WAITING
+    assert await excess.request("0s") == (False, "none")
+    assert await second.request("0s") == WAITING
+
+
 async def test_waiters_leave_capacity_for_writes(virtual_time):
     async with Balanced(requests_max=2) as servers:
         holder, *waiters = [await Contender(servers, 1) for _ in range(6)]

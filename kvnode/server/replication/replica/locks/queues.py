@@ -350,7 +350,7 @@ class LockQueues:
         if self._shares[request.client] >= PLACES_MAX - self.place_count:
             return None
         if not queue.places:
-            if self._keys.is_full:
+            if self._keys.is_full or len(self._queues) >= ARRAY_LEN_MAX:  # see ``lengths``
                 return None
             self._queues[queue.key] = queue
             self._watch(queue)
