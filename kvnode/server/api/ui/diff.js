@@ -11,6 +11,8 @@ const WORD_DIFF_LENGTH_MAX = 2000;
 
 let revisions = [];
 let areRevisionsMasked = false;
+let selectable = null; // the table in which the selection began; its `data-side` is "0" (left) or "1"
+const origins = new WeakMap(); // the content and the line index that each cell shows
 
 const linesOf = (content) => (content ? content.text.replaceAll("\r", "␍").split("\n") : []);
 
@@ -23,12 +25,14 @@ function marked(before, after) {
   return [side("removed", "added", "del"), side("added", "removed", "ins")];
 }
 
-function* rowsOf(before, after) {
+function* rowsOf(...contents) {
+  const [before, after] = contents.map(linesOf);
   const parts = diffArrays(before, after, { timeout: TIMEOUT_MS }) ?? [{ removed: true, value: before }, { added: true, value: after }];
   const numbers = [0, 0];
+  const originRef = (content, line) => (cell) => { if (cell) origins.set(cell, content && { content, line }); };
   const row = (cells, classes = ["", ""]) => make("tr", {}, ...cells.flatMap((content, side) => [
     make("td", { className: `line ${content ? classes[side] : "void"}` }, content ? numbers[side] += 1 : ""),
-    make("td", { className: content ? classes[side] : "void" }, ...content ?? []),
+    make("td", { className: content ? classes[side] : "void", ref: originRef(content && contents[side], numbers[side] - 1) }, ...content ?? []),
   ]));
   for (let at = 0; at < parts.length; at += 1) {
     const { added, removed, value } = parts[at];
@@ -64,7 +68,7 @@ function compare(before, after, notes, isMasked) {
     return { rows: [], note: [differ ? "The sensitive value changed." : "The value is sensitive.", ...notes].join(" ").trim() };
   }
   const rows = [];
-  for (const row of rowsOf(linesOf(before), linesOf(after))) {
+  for (const row of rowsOf(before, after)) {
     if (rows.length === ROWS_MAX) {
       notes.push(`Only the first ${ROWS_MAX.toLocaleString()} lines are shown.`);
       break;
@@ -112,7 +116,46 @@ export function hideErased(newer) {
   draw();
 }
 
+// Makes the side under the pointer the only selectable part of all diffs.
+function chooseSide({ target, button, shiftKey }) {
+  if (button || (shiftKey && selectable) || target.matches(".diff")) return; // the selection continues, or this is a scroll bar
+  const cell = target.closest(".diff td");
+  const [table, side] = cell ? [cell.closest("table"), cell.cellIndex < 2 ? "0" : "1"] : [null];
+  if (table === selectable && side === table?.dataset.side) return;
+  getSelection().removeAllRanges();
+  selectable?.removeAttribute("data-side");
+  selectable = table;
+  table?.setAttribute("data-side", side);
+}
+
+// Copies the selected part of one side from its value, so that folded lines and line endings are included.
+function copySide(event) {
+  const selection = getSelection();
+  if (!selectable || selection.isCollapsed) return;
+  const range = selection.getRangeAt(0).cloneRange();
+  const { endContainer, endOffset } = selection.getRangeAt(selection.rangeCount - 1); // Firefox splits a selection
+  range.setEnd(endContainer, endOffset);
+  const cells = [...selectable.querySelectorAll(`td:nth-child(${selectable.dataset.side === "0" ? 2 : 4})`)]
+    .filter((cell) => origins.get(cell) && range.intersectsNode(cell));
+  if (!cells.length) return;
+  const columnOf = (cell, node, offset) => {
+    if (!cell.contains(node)) return undefined;
+    const start = new Range();
+    start.setStart(cell, 0);
+    start.setEnd(node, offset);
+    return start.toString().length;
+  };
+  const [{ content, line: first }, { line: last }] = [cells[0], cells.at(-1)].map((cell) => origins.get(cell));
+  const lines = content.text.split("\n").slice(first, last + 1);
+  lines.push(lines.pop().slice(0, columnOf(cells.at(-1), endContainer, endOffset)));
+  lines[0] = lines[0].slice(columnOf(cells[0], range.startContainer, range.startOffset));
+  event.clipboardData.setData("text/plain", lines.join(content.lineEnd));
+  event.preventDefault();
+}
+
 export function startDiff() {
+  document.addEventListener("pointerdown", chooseSide);
+  document.addEventListener("copy", copySide);
   $("diff-box").addEventListener("change", draw);
   $("diff-box").addEventListener("close", () => { if (!$("diff-box").open) redraw($("diff")); });
 }

@@ -57,6 +57,17 @@ _AIM = """(selector) => {
   return centre;
 }"""
 """Returns the centre of a clickable element, and discards the next click if the element has moved."""
+_FIND_ENDS = """(...texts) => texts.map((text, isEnd) => {
+  const diff = [...document.querySelectorAll('.diff')].find((each) => each.checkVisibility());
+  const nodes = document.createTreeWalker(diff, NodeFilter.SHOW_TEXT);
+  while (!nodes.nextNode().data.includes(text));
+  const range = new Range();
+  range.setStart(nodes.currentNode, nodes.currentNode.data.indexOf(text));
+  range.setEnd(nodes.currentNode, range.startOffset + text.length);
+  const { left, right, top, height } = range.getBoundingClientRect();
+  return [isEnd ? right - 1 : left + 1, top + height / 2];
+})"""
+"""Returns the points at which one text of the visible diff starts and another one ends."""
 
 
 class Tab:
@@ -182,6 +193,24 @@ class Tab:
         await self.call(
             "Input.dispatchKeyEvent", type="keyDown", key="v", modifiers=2, commands=["paste"]
         )
+
+    async def copy_by_dragging(self, start: str, end: str) -> str:
+        """Drag the mouse from before one text of a diff to after another, and return the copied text."""
+        await self.until("document.querySelector('.diff td')?.checkVisibility()")
+        first, last = await self.run(f"({_FIND_ENDS})({json.dumps(start)}, {json.dumps(end)})")
+        for kind, (x, y) in (
+            ("mousePressed", first), ("mouseMoved", first), ("mouseMoved", last), ("mouseReleased", last),
+        ):  # fmt: skip
+            await self.call(
+                "Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1
+            )
+        await self.call(
+            "Input.dispatchKeyEvent", type="keyDown", key="c", modifiers=2, commands=["copy"]
+        )
+        await self.call(
+            "Browser.setPermission", permission={"name": "clipboard-read"}, setting="granted"
+        )
+        return str(await self.run("navigator.clipboard.readText()"))
 
     async def choose(self, selector: str, file: Path) -> None:
         """Select a file in a file input."""
