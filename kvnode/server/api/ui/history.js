@@ -40,6 +40,11 @@ export async function purgeHistory(key) {
   return { moved: report.Moved ?? [], isEqual: report.StillCurrent?.includes(key), remaining: remaining.join("\n\n"), isFiltered: Boolean(report.IsFiltered) };
 }
 
+const BUILT_IN = new Map([
+  ["00000000-0000-0000-0000-000000000001", "Initial Management Token"],
+  ["00000000-0000-0000-0000-000000000002", "Anonymous Token"],
+]);
+const owners = new Map([...BUILT_IN].map(([accessor, name]) => [name.toLowerCase(), accessor])); // of the labels in use
 const descriptions = new Map(); // promises of token descriptions, by accessor ID
 keepCurrent({ load: () => descriptions.clear() });
 
@@ -49,23 +54,33 @@ async function deletedTokens(name) {
   return Changes.filter(({ New }) => !New).map(({ Old }) => Old);
 }
 
-// Returns the start of a token's accessor ID, after the name of the person who has it. A token without a person
-// is shown by its description instead, if that can be read.
+// Returns `label`, unless it already stands for another token. Then the whole accessor ID follows `name`.
+function uniqueLabel(accessor, name, label = name) {
+  const key = label.trim().replace(/\s+/g, " ").toLowerCase();
+  if (!owners.has(key)) owners.set(key, accessor);
+  return owners.get(key) === accessor ? label : `${name} (token\u00a0${accessor})`;
+}
+
+// Returns a label that no other token has on this page: the person who has the token, or else its description if
+// that can be read, or else its whole accessor ID, because IDs that users supply often begin alike.
 export async function describeAuthor(accessor, person) {
-  if (person) return `\u2068${person}\u2069 (token\u00a0${accessor.slice(0, 8)})`; // isolates right-to-left names
+  const name = `\u2068${person}\u2069`; // isolates right-to-left names
+  if (person) return uniqueLabel(accessor, name, `${name} (token\u00a0${accessor.slice(0, 8)})`);
+  if (BUILT_IN.has(accessor)) return BUILT_IN.get(accessor);
   if (may.readAcls && !descriptions.has(accessor)) {
     descriptions.set(accessor, apiRequest("GET", `../v1/acl/token/${encodeURIComponent(accessor)}?hide-secrets`)
       .then((response) => response.json()).then(({ Description }) => Description)
       .catch(async () => (await deletedTokens(accessor))[0]?.Description).catch(() => ""));
   }
   const description = accessor === ownToken()?.AccessorID ? ownToken().Description : may.readAcls && await descriptions.get(accessor);
-  return description || `token ${accessor.slice(0, 8)}`;
+  return uniqueLabel(accessor, description || `token ${accessor}`);
 }
 
 // The inverse of `describeAuthor`: returns the accessor ID, or its start, that a label stands for, or undefined.
 export async function accessorOf(label) {
-  const shown = /(?:^|\()token\s([0-9a-f]{8})\)?$/i.exec(label);
+  const shown = /(?:^|\()token\s([0-9a-f-]{8,})\)?$/i.exec(label);
   if (shown) return shown[1];
+  if (BUILT_IN.has(owners.get(label.toLowerCase()))) return owners.get(label.toLowerCase());
   const tokens = hasAcls() && may.readAcls ? await getJson("../v1/acl/tokens?hide-secrets") : [ownToken()];
   const isMatch = (token) => token?.Description?.trim().toLowerCase() === label.toLowerCase();
   const matches = (tokens.some(isMatch) || !(hasAcls() && may.readAcls) ? tokens : await deletedTokens(label)).filter(isMatch);

@@ -279,7 +279,7 @@ async def test_limited_token_is_offered_only_its_actions_and_told_what_is_hidden
     await sign_in(site, token["SecretID"], f"#/{prefix}read/a")
     await tab.wait_for_text("Read-only: your token may not change this key.")
     await tab.click("#past summary")
-    await tab.wait_for_text("put by token 00000000")
+    await tab.wait_for_text("put by Initial Management Token")
     assert await tab.texts("main button") == ["Deleted keys", "Export", "Copy…", "Copy", "Diff"]
     assert await tab.run("document.getElementById('value').readOnly")
 
@@ -361,3 +361,33 @@ async def test_removing_the_last_management_token_is_confirmed_first(
             assert "No token could manage" in await tab.next_dialog()
             await tab.wait_for_text(text)
         assert not (await call(site, "GET", "acl/token/self")).get("Policies")
+
+
+@pytest.mark.parametrize("viewer", ["team", "management"])
+async def test_different_authors_have_different_names(site: Site, viewer: str) -> None:
+    tab, site.prefix = site.tab, f"alike-{viewer}/"
+    own = await token_for(site, f'key_prefix "{site.prefix}" {{ policy = "write" }}')
+    anonymous = "acl/token/00000000-0000-0000-0000-000000000002"
+    await call(site, "PUT", anonymous, {"Policies": own["Policies"]})
+    secrets = [MANAGEMENT, "anonymous"]
+    for number, description in enumerate(["", "", "twin", "twin", "Anonymous Token"]):
+        accessor = f"aaaaaaaa-0000-4000-8000-{len(viewer):06}{number:06}"
+        fields = {"AccessorID": accessor, "Description": description, "Policies": own["Policies"]}
+        secrets.append((await call(site, "PUT", "acl/token", fields))["SecretID"])
+    for number, secret in enumerate(secrets):
+        address = f"{site.url}/v1/kv/{site.prefix}{'abcdefg'[number]}"
+        async with site.nodes.session.put(address, headers={"X-Consul-Token": secret}) as response:
+            assert response.ok
+    await call(site, "PUT", anonymous, {"Policies": []})
+    secret = own["SecretID"] if viewer == "team" else MANAGEMENT
+    await sign_in(site, secret, f"#changes/{site.prefix}?fold=false")
+    authors = "[title='Filter by this author']"
+    await tab.until(f'document.querySelectorAll("{authors}").length === 7')
+    names = await tab.texts(authors)
+    assert len(set(names)) == 7
+    assert names[-2:] == ["Anonymous Token", "Initial Management Token"]
+    for name, key in ((names[0], "g"), (names[-2], "b")):
+        await tab.type("#changes-author", name)
+        await tab.enter()
+        await tab.until(f"""document.querySelectorAll("{authors}").length === 1
+          && document.getElementById('page-body').innerText.includes('{site.prefix}{key}')""")
