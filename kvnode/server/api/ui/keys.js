@@ -19,6 +19,7 @@ let isTruncated = false; // whether `names` was truncated at NAMES_MAX
 let found = null; // search results (`names`, a `note` and optionally `detailsOf`) that replace the list; see `search.js`
 let shown = PAGE_KEYS;
 let current = null; // the open key
+let resets = 0; // a response that was requested before the latest reset is dropped
 let access = {}; // the token's permissions for the folder; see `loadKeys`
 
 const isFolder = (name) => name.endsWith("/") && name !== prefix && found === null;
@@ -114,31 +115,40 @@ async function readNames(level, { after, signal } = {}) {
   };
 }
 
-export function forgetKeys() {
+// Empties the list, and ends all reads for it. Only this function changes `prefix`, so the rows always belong to it.
+function resetList(level) {
   watcher.stop();
-  [index, names, isTruncated, found, access] = [0, [], false, null, {}];
+  resets += 1;
+  [prefix, index, names, isTruncated, found] = [level, 0, [], false, null];
   refreshPreviews(true);
   if (prefix === null) return;
   drawCrumbs();
   draw();
 }
 
+export function forgetKeys() {
+  access = {};
+  resetList(prefix);
+}
+
 export async function loadKeys(level = prefix) {
   if (level !== prefix) {
-    [prefix, index, names, isTruncated, found, shown] = [level, 0, [], false, null, PAGE_KEYS];
+    shown = PAGE_KEYS;
     $("search").reset();
-    refreshPreviews(true);
     $("recent").hidden = true;
+    resetList(level);
   }
+  const mine = resets;
   try {
     const [response, [readsAll, writesAll, writesAny, writesSomewhere]] = await Promise.all([
       readNames(level), allowed(`key:read:all:${level}`, `key:write:all:${level}`, `key:write:any:${level}`, "key:write:any:"),
     ]);
-    if (level !== prefix) return; // another folder has been opened since
+    if (mine !== resets) return;
     access = { readsAll, writesAll, writesAny, writesSomewhere };
     refreshPreviews();
     ({ index, listed: names, more: isTruncated } = response);
   } catch (error) {
+    if (mine !== resets) return;
     toast(error.message, true);
   }
   drawCrumbs();

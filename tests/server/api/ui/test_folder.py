@@ -202,3 +202,25 @@ async def test_move_stops_only_at_a_live_run_marker(site: Site) -> None:
     await site.put("a/.last-run", "a copy of a run, at index 1", "ttl=1h")
     await site.tab.click("#folder-do")
     await site.wait_for_text("Moved 1 key")
+
+
+async def test_folder_that_is_loading_shows_nothing_of_the_previous_one(site: Site) -> None:
+    """A write ends the blocking query of the previous folder, and then the new one fails to load."""
+    tab = site.tab
+    await site.write({"config.json": "1", "db/a": "2"})
+    await site.open()
+    await tab.run("""{
+      const send = window.fetch;
+      window.fetch = (path, options) => (path.includes('/db/?keys')
+        ? new Promise((go) => { window.go = () => go(new Response('denied', { status: 403 })); })
+        : send(path, options));
+    }""")
+    await tab.click("#keys .folder")
+    await tab.until("window.go")
+    await site.put("another.json", "3")
+    await tab.run("new Promise((done) => setTimeout(done, 500))")  # for a response that is not due
+    assert await tab.texts("#keys .name") == []
+    assert (await tab.texts("#crumbs a"))[-1] == "db"
+    await tab.run("window.go()")
+    await site.wait_for_text("denied")
+    assert await tab.texts("#keys .name") == []
