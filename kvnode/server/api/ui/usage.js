@@ -57,7 +57,7 @@ function clientTables({ Members, Tokens, Addresses }) {
   /** @type {(label: string, rows: Json[], id: string, name: Column[1]) => unknown} */
   const list = (label, rows, id, name) => {
     /** @type {Column} */
-    const first = [label, (row) => [name(row), details(row)], "name"];
+    const first = [label, (row) => [name(row), details(row)], "name client"];
     return table([first, ...LOAD], rows, id, "No clients.");
   };
   return [
