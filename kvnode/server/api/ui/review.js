@@ -8,7 +8,7 @@ import { applySteps, readLimits, readUndo } from "./restore.js";
 import { drawKeys, drawReview } from "./review-view.js";
 import { addMarks, coverageOf, formerNames, readMarks } from "./sensitive.js";
 import { CHANGED_AGAIN, isOpen, planUndo, stepOf } from "./undo-plan.js";
-import { failureOf, pagesOfChanges } from "./writes.js";
+import { failureOf, pagesOfChanges, readReach } from "./writes.js";
 
 /** @import { Effect, ReadOptions } from "./restore.js" */
 /** @import { Choices, Skipped, Step } from "./undo-plan.js" */
@@ -71,6 +71,8 @@ export class Review {
   #listed = [];
   /** The prefix under which the steps were read. */
   #prefix = "";
+  /** The store's index before the listed steps were last checked for erased values. */
+  #checkedAt = 0;
   #dialog = element("review-box", HTMLDialogElement);
   /** Aborts the current reads or writes. */
   #work = new AbortController();
@@ -103,6 +105,9 @@ export class Review {
   async dropErased() {
     const listed = this.#listed;
     if (!listed.length) return;
+    // A purge is a write. The index is read first, so that one during the check is not missed.
+    const { Index: index } = await readReach(this.#prefix);
+    if (index === this.#checkedAt) return;
     const steps = new Map(listed.map((step) => [step.key, step]));
     const { signal } = new AbortController();
     try {
@@ -116,6 +121,7 @@ export class Review {
         drawKeys({ steps: listed, isSensitive: this.isSensitive });
         this.#replan();
       }
+      if (listed === this.#listed) this.#checkedAt = index;
     } catch (error) {
       if (failureOf(error).status !== 410) throw error;
       if (opened !== this || this.progress) return;
@@ -173,6 +179,7 @@ export class Review {
   #present(steps) {
     this.steps = steps;
     this.#listed = steps;
+    this.#checkedAt = 0;
     this.choices = { onConflict: "", revivesExpired: false };
     this.acceptsSplitMove = false;
     drawKeys(this);

@@ -78,3 +78,18 @@ async def test_preview_that_is_out_of_view_drops_an_erased_value(site: Site) -> 
     await site.tab.until(
         "document.querySelector('#keys li:last-child').innerText.includes('plain')"
     )
+
+
+async def test_review_is_reread_only_after_a_write_such_as_a_purge(site: Site) -> None:
+    await site.write({"a": "hunter"})
+    await review(site, await site.write({"a": "safe"}))
+    await site.wait_for_text("This will restore 1 key.")
+    renew = "importModule('freshness.js').then(({ renew }) => renew())"
+    await site.tab.run(renew)
+    await site.hold("path.includes('write=')")
+    await site.tab.run(renew)
+    assert not await site.tab.run("Boolean(window.go)")
+    await delete(site, "a", "history")
+    await site.tab.until("window.go")
+    await site.tab.run("window.go()")
+    await site.tab.until("!document.body.textContent.includes('hunter')")
