@@ -427,7 +427,8 @@ function takeTheirs() {
 function keepMine() {
   $("flags").value = keptFlags();
   base = { ...(theirs ?? { ...BLANK, ttl: base.ttl }), isReplaced: true }; // enables Save even if the text is unchanged
-  [theirs, notice] = [undefined, ""];
+  notice = `Your version is not saved yet. Click Save to ${theirs ? "overwrite the other client's value" : "create the key again"}.`;
+  theirs = undefined;
   draw();
   $("value").focus();
 }

@@ -215,7 +215,9 @@ async def test_concurrent_change_is_shown_next_to_unsaved_edits(site: Site) -> N
     await site.wait_for_text("Not saved: another client changed this key.")
     assert await site.value("x") == "<b>theirs</b>"
     await site.tab.click("#keep")
+    await site.wait_for_text("Your version is not saved yet. Click Save to overwrite")
     await site.save()
+    assert await site.tab.texts("#news") == []
     assert await site.value("x") == "mine"
 
     await site.tab.type("#value", "mine again")
