@@ -53,9 +53,10 @@ async def test_list_shows_previews_without_downloading_values(site: Site) -> Non
     await site.wait_for_text("390.6 KiB")
     assert await site.tab.texts(".preview") == ["(binary)", f"a{'ü' * 59}…", "<b>one</b> two"]
     await site.tab.until("document.querySelector('#keys time')?.innerText === 'just now'")
-    fetched = (
-        "performance.getEntriesByType('resource').filter((each) => each.initiatorType === 'fetch')"
-    )
+    # The loader fetches the UI's own files too, and the editor is larger than the limit.
+    fetched = """performance.getEntriesByType('resource').filter(({ initiatorType, name }) =>
+      initiatorType === 'fetch' && !name.startsWith(new URL('.', document.querySelector('script').src)))"""
+    assert await site.tab.run(f"{fetched}.some(({{ name }}) => name.includes('api/previews'))")
     assert await site.tab.run(f"{fetched}.every((each) => each.decodedBodySize < 200_000)")
     await site.put("small", "changed")
     await site.wait_for_text("changed")
