@@ -295,3 +295,19 @@ async def test_late_failure_of_an_earlier_read_leaves_the_key_open(site: Site) -
       await earlier;
       return name !== null && openedKey() === name;
     })()""")
+
+
+@pytest.mark.parametrize("width", [900, 1280])
+async def test_usage_and_last_known_health_fit_their_cells(site: Site, width: int) -> None:
+    tab = site.tab
+    await register(site, "narrow-host", "narrow", "passing")
+    await tab.set_viewport(width)
+    for place, shown in (("services/narrow", ".checks"), ("usage", "td.client")):
+        await tab.open(f"{site.url}/ui/#{place}")
+        await tab.until(f"document.querySelector('{shown}')")
+        assert await tab.run("""document.getElementById('console').classList.add('outdated'),
+          [...document.querySelectorAll('#page-body :is(.panel, td)')]
+            .every((each) => each.scrollWidth <= each.clientWidth + 1)""")
+    address = f"{site.url}/v1/catalog/deregister"
+    async with site.nodes.session.put(address, json={"Node": "narrow-host"}) as response:
+        assert response.ok
