@@ -11,6 +11,9 @@ _ENTRY_SHARE: Final = 64
 """One entry may use at most this fraction of the cache."""
 _EVICTED_SHARE: Final = 16
 """Entries are evicted in bulk, because iterating over a dict steps over the deleted slots at its front."""
+_CROWDED_SHARE: Final = 8
+"""The cache is crowded while less than this fraction is free, as it is right after an eviction."""
+_OFFERS_PER_SAMPLE: Final = 8
 
 
 @final
@@ -18,7 +21,8 @@ class RepeatCache[T]:
     """Values by key. The oldest are evicted first.
 
     The first offer of a key only leaves a one-byte mark. Keys that never return, as in a scan or an import,
-    therefore use no memory and evict nothing.
+    therefore use no memory and evict nothing. A crowded cache considers only a sample of the offers. Otherwise
+    a set of keys that does not fit would keep replacing itself, and each miss would pay for an insertion.
     """
 
     def __init__(self, bytes_max: int, size_of: Callable[[bytes, T], int]) -> None:
@@ -30,6 +34,8 @@ class RepeatCache[T]:
         self._values: dict[bytes, T] = {}
         self._marks = bytearray(bytes_max // _BYTES_PER_MARK)
         self._first_offers = 0
+        self._crowded_size = bytes_max - bytes_max // _CROWDED_SHARE
+        self._skipped_offers = 0
 
     def get(self, key: bytes) -> T | None:
         """Return the cached value, or None."""
@@ -37,6 +43,10 @@ class RepeatCache[T]:
 
     def offer(self, key: bytes, value: T) -> None:
         """Cache a value if its key was offered recently, and has no value yet."""
+        if self.size > self._crowded_size:
+            self._skipped_offers = (self._skipped_offers + 1) % _OFFERS_PER_SAMPLE
+            if self._skipped_offers:
+                return
         if not self._is_repeated(key) or key in self._values:
             return
         size = self._size_of(key, value)

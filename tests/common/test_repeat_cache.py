@@ -49,10 +49,20 @@ def test_loop_that_fills_the_cache_is_admitted_in_its_second_pass():
 def test_oldest_entries_are_evicted_at_the_limit():
     cache = new_cache()
     for number in range(200):
-        offer_all(cache, [b"%d" % number] * 2, b"x" * 10_000)
+        offer_all(cache, [b"%d" % number] * 16, b"x" * 10_000)
+        assert cache.get(b"%d" % number)
         assert cache.size <= BYTES_MAX
     assert cache.get(b"0") is None
     assert cache.size > 0.8 * BYTES_MAX
+
+
+def test_loop_that_exceeds_the_cache_hits_in_proportion():
+    cache, keys = new_cache(), [b"%d" % number for number in range(1400)]
+    for _ in range(30):
+        missing = [key for key in keys if cache.get(key) is None]
+        offer_all(cache, missing, b"x" * 1000)
+    assert len(missing) < 0.3 * len(keys)
+    assert sum(cache.get(key) is not None for key in missing) < 0.15 * len(missing)
 
 
 def test_large_entry_is_not_cached():

@@ -34,7 +34,7 @@ URL_TOO_LONG: Final = Response(
 )
 HEADERS_TOO_LARGE: Final = Response(431, TEXT_TYPE, b"the request headers are too large\n")
 
-LINES_BYTES_MAX: Final = 5 * 1024 * 1024
+LINES_BYTES_MAX: Final = 5632 * 1024
 """The memory of the cached request lines."""
 _BLOCKING_LINES_BYTES_MAX: Final = 256 * 1024
 """The lines of blocking queries have their own small cache, because the next change outdates their index."""

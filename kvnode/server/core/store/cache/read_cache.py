@@ -20,7 +20,7 @@ PART_BYTES_MAX: Final = 16 * 1024 * 1024
 """The size limit of the items of one entry, and of its responses. A larger list is read again for each
 request.
 """
-KEYS_BYTES_MAX: Final = 4 * 1024 * 1024
+KEYS_BYTES_MAX: Final = 4608 * 1024
 """The size limit of the single keys."""
 _KV: Final = KV[0]
 _ENTRY_BYTES: Final = 1500
