@@ -21,8 +21,8 @@ class RepeatCache[T]:
     """Values by key. The oldest are evicted first.
 
     The first offer of a key only leaves a one-byte mark. Keys that never return, as in a scan or an import,
-    therefore use no memory and evict nothing. A crowded cache considers only a sample of the offers. Otherwise
-    a set of keys that does not fit would keep replacing itself, and each miss would pay for an insertion.
+    therefore use no memory and evict nothing. A crowded cache considers only a sample of the offers.
+    Otherwise more keys than fit would keep evicting each other, and each miss would pay for an insertion.
     """
 
     def __init__(self, bytes_max: int, size_of: Callable[[bytes, T], int]) -> None:
