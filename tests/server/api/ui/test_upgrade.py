@@ -87,6 +87,11 @@ async def test_old_page_with_a_new_file_asks_for_a_reload(site: Site, new: str) 
     site.tab.problems.clear()
 
 
+async def test_missing_file_must_not_be_cached(site: Site) -> None:
+    async with site.nodes.session.get(f"{site.url}/ui/{'0' * 24}/app.js") as response:
+        assert (response.status, response.headers["Cache-Control"]) == (404, "no-store")
+
+
 async def test_open_old_page_can_load_its_yaml_parser_from_a_new_node(site: Site) -> None:
     async with balanced(site, lambda name: name != "js-yaml.min.js"):
         await site.wait_for_text("the value")

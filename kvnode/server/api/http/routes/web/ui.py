@@ -82,7 +82,8 @@ def _page(files: dict[bytes, tuple[bytes, bytes]], request: Request) -> Response
     """Read a file of the web UI."""
     found = files.get(request.rest or b"index.html")
     if found is None:
-        return own_text(404, "no such page")
+        # A node of another release may have the file, so a caching proxy must pass on the next attempt.
+        return own_text(404, "no such page", head=b"Cache-Control: no-store\r\n")
     head, content = found
     tag = head.partition(b"ETag: ")[2].partition(b"\r\n")[0].decode()
     if tag in request.headers.get("If-None-Match", ""):
