@@ -54,7 +54,14 @@ async function searchValues(level, wanted, hits, signal) {
   dropReplaced = async () => {
     const [now, keys, wasComplete] = [listedIndex(), [...lines.keys()], isComplete];
     if (now === checkedAt || !results) return;
-    const indexes = await readIndexes(keys);
+    let indexes;
+    try {
+      indexes = await readIndexes(keys);
+    } catch (error) {
+      if (error.status !== 403) throw error;
+      if (!signal.aborted) await search(); // `http_block_endpoints` can disable previews and allow this search
+      return;
+    }
     for (const key of keys) if (indexes.get(key) !== lines.get(key)?.index) lines.delete(key);
     if (wasComplete) checkedAt = now;
     if (!signal.aborted) listFound(results);

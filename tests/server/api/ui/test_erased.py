@@ -1,8 +1,11 @@
 """Browser tests that a value which another user has erased leaves the views without a refresh."""
 
+from pathlib import Path
+
 import pytest
 
 from tests.server.api.ui.sites import Site, delete, review
+from tests.support.processes import running_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 
@@ -66,6 +69,24 @@ async def test_search_drops_an_erased_value_and_keeps_the_rest(site: Site) -> No
     assert await tab.texts("#keys .preview") == ["(changed since the search)", "pass=innocent"]
     assert await tab.run("document.getElementById('filter').value") == "pass="
     assert await site.typed() == "typed"
+
+
+async def test_search_drops_an_erased_value_although_previews_are_blocked(
+    site: Site, tmp_path: Path
+) -> None:
+    tab, flags = site.tab, ["--http-block-endpoints=/v1/kv/other"]
+    async with running_cluster(tmp_path, 1, flags=flags) as site.nodes:
+        await site.nodes.ready()
+        await site.write({"a": "pass=hunter", "b": "pass=innocent"})
+        await site.open()
+        await tab.click("#in-values")
+        await tab.type("#filter", "pass=")
+        await site.wait_for_text("Found in 2 values.")
+        await erase(site, "a")
+        await site.wait_for_text("Found in 1 value.")
+        assert await tab.texts("#keys .preview") == ["pass=innocent"]
+        assert await tab.texts("#outdated") == []
+        await tab.open("about:blank")
 
 
 async def test_preview_that_is_out_of_view_drops_an_erased_value(site: Site) -> None:
