@@ -13,7 +13,8 @@ _EVICTED_SHARE: Final = 16
 """Entries are evicted in bulk, because iterating over a dict steps over the deleted slots at its front."""
 _CROWDED_SHARE: Final = 8
 """The cache is crowded while less than this fraction is free, as it is right after an eviction."""
-_OFFERS_PER_SAMPLE: Final = 8
+_OFFERS_PER_SAMPLE: Final = 7
+"""A prime, so that the sample visits every position of a short, repeating pattern of requests."""
 
 
 @final

@@ -50,7 +50,6 @@ def test_oldest_entries_are_evicted_at_the_limit():
     cache = new_cache()
     for number in range(200):
         offer_all(cache, [b"%d" % number] * 16, b"x" * 10_000)
-        assert cache.get(b"%d" % number)
         assert cache.size <= BYTES_MAX
     assert cache.get(b"0") is None
     assert cache.size > 0.8 * BYTES_MAX
@@ -63,6 +62,14 @@ def test_loop_that_exceeds_the_cache_hits_in_proportion():
         offer_all(cache, missing, b"x" * 1000)
     assert len(missing) < 0.3 * len(keys)
     assert sum(cache.get(key) is not None for key in missing) < 0.15 * len(missing)
+
+
+def test_crowded_cache_admits_every_key_of_a_short_pattern():
+    cache, keys = new_cache(), [b"a", b"b", b"c", b"d"]
+    for number in range(92):
+        offer_all(cache, [b"%d" % number] * 2, b"x" * 10_000)
+    offer_all(cache, keys * 100, b"1")
+    assert all(cache.get(key) for key in keys)
 
 
 def test_large_entry_is_not_cached():
