@@ -80,7 +80,11 @@ def _wrong_machine(sim: Simulation) -> SimNode:
 
 
 def set_wrong_time(sim: Simulation) -> None:
-    """Set one machine's wall clock, stop it, or freeze the whole machine. Workloads check the deadlines."""
+    """Set one machine's wall clock, stop it, or freeze the whole machine. Workloads check the deadlines.
+
+    Lease reads assume that a leader's monotonic clock keeps running (decision 0003), so only a
+    cluster with quorum reads has a machine frozen.
+    """
     rng, wrong = sim.nemesis.rng, _wrong_machine(sim)
     kind = rng.choice(("set", "set", "stop", "freeze"))
     if kind == "set":
@@ -88,6 +92,6 @@ def set_wrong_time(sim: Simulation) -> None:
         wrong.stopped_time = None
     elif kind == "stop":
         wrong.stopped_time = wrong.wall_clock()
-    elif wrong.is_up and not wrong.clock.paused:
+    elif wrong.is_up and not wrong.clock.paused and not sim.swarm.by_lease:
         sim.bench.note("machine frozen")
         wrong.suspend(rng.choice((0.5, 2.0, 8.0)))

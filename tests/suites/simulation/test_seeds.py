@@ -242,3 +242,13 @@ def test_seed_produces_an_identical_trace(number: int) -> None:
 @pytest.mark.gate
 def test_expiry_under_one_wrong_clock() -> None:
     cover(for_clocks, ["machine frozen", "key expired"], 10)
+
+
+@pytest.mark.gate
+@pytest.mark.integration
+def test_no_machine_is_frozen_under_lease_reads() -> None:
+    """This seed would freeze the leader, with its lease, until it has a successor."""
+    seed = 348292862
+    outcome = run_seed(seed, swarm=draw(seed, by_lease=True))
+    assert "fault wrong_time" in outcome.notes
+    assert "machine frozen" not in outcome.notes
