@@ -12,12 +12,17 @@ from kvnode.server.core.acl.models import Token
 _CREDENTIAL_DIGITS: Final = 12
 
 
+def token_of(access: AccessControl | None, secret: str) -> Token | None:
+    """Return the valid token that a request has sent. The anonymous token is no user."""
+    return access.find_token(secret) if access is not None and secret else None
+
+
 def identity_of(access: AccessControl | None, secret: str) -> str:
     """Return a name that a new login does not change, or an empty string without a valid token.
 
     The name must not be shown, because an accessor ID can equal its secret.
     """
-    token = access.find_token(secret) if access is not None and secret else None
+    token = token_of(access, secret)
     return "" if token is None else token_identity(token)
 
 

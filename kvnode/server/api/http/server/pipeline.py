@@ -15,7 +15,7 @@ from kvnode.common.net.error_codes import REASON_HEADER, ErrorCode
 from kvnode.errors import KvnodeError, LimitExceeded, Reason
 from kvnode.server.api.auth.audit import Caller
 from kvnode.server.api.auth.enforcer import AccessControl
-from kvnode.server.api.auth.users import token_identity
+from kvnode.server.api.auth.users import token_identity, token_of
 from kvnode.server.api.http import errors
 from kvnode.server.api.http.admission import LARGE_RESPONSE_BYTES, AdmissionControl
 from kvnode.server.api.http.bodies import Stream, Upload
@@ -184,7 +184,7 @@ class Client:
         access = self._pipeline.access
         if self.user is not self.host:
             self._pipeline.admission_control.tokens.disconnect(self.user)
-        self._token = access.find_token(secret) if access is not None and secret else None
+        self._token = token_of(access, secret)
         self.user = self._connect_token(secret, self._token) or self.host
         # A token that is unknown now may reach this node a moment later.
         self._secret = secret if self._token is not None or access is None else ""
@@ -224,7 +224,7 @@ class Client:
     def late_token(self, secret: str) -> Usage:
         """Return the token of an ``_UNDECIDED`` request, now that this node has caught up for it."""
         access, tokens = self._pipeline.access, self._pipeline.admission_control.tokens
-        usage = self._connect_token(secret, None if access is None else access.find_token(secret))
+        usage = self._connect_token(secret, token_of(access, secret))
         usage = usage or tokens.connect(UNKNOWN_TOKENS)
         tokens.record_address(usage, self.host)
         tokens.disconnect(usage)

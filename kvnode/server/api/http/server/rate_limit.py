@@ -13,7 +13,7 @@ import structlog
 from kvnode.errors import LimitExceeded
 from kvnode.server.api.auth.audit import Caller
 from kvnode.server.api.auth.enforcer import AccessControl
-from kvnode.server.api.auth.users import credential_of
+from kvnode.server.api.auth.users import credential_of, token_of
 from kvnode.server.api.http.request_counters import RequestCounters
 from kvnode.server.config import Config
 
@@ -122,7 +122,7 @@ class ClientLimits:
         A token from a login also has a second name, for its credential at this address. Its bucket starts as
         empty as the emptiest under that name, so that logging in again does not refill it.
         """
-        token = self._access.find_token(secret) if self._access is not None and secret else None
+        token = token_of(self._access, secret)
         if token is None:
             return address, ""
         credential = credential_of(token)
