@@ -1,5 +1,6 @@
 """Names the tokens that have made changes. The cluster records only their accessor IDs."""
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import datetime
@@ -11,9 +12,24 @@ from kvnode.client import KvnodeClient
 from kvnode.errors import BadRequest, PermissionDenied
 
 
-def author_label(accessor: str, person: str, names: Mapping[str, str]) -> str:
-    """Return a person's name with the start of the accessor ID, or else the token's description or ID."""
-    return f"{person} ({accessor[:8]})" if person else names.get(accessor) or accessor
+class AuthorLabels:
+    """The labels of the authors in one listing."""
+
+    def __init__(self, names: Mapping[str, str]) -> None:
+        """``names`` is the result of ``author_names``. A description that recurs gets the accessor ID."""
+        uses = Counter(map(_appearance, names.values()))
+        self._labels = {
+            accessor: name if uses[_appearance(name)] == 1 else f"{name} ({accessor})"
+            for accessor, name in names.items()
+        }
+
+    def of(self, accessor: str, person: str) -> str:
+        """Return a person's name with the start of the accessor ID, or else the token's description or ID."""
+        return f"{person} ({accessor[:8]})" if person else self._labels.get(accessor, accessor)
+
+
+def _appearance(name: str) -> str:
+    return " ".join(name.casefold().split())
 
 
 async def read_changes(kv: KvnodeClient, **query: Any) -> Any:

@@ -7,7 +7,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from kvnode.cli.authors import accessor_of, author_label, author_names, read_changes
+from kvnode.cli.authors import AuthorLabels, accessor_of, author_names, read_changes
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.keys.line_diff import unified_lines
 from kvnode.cli.keys.moments import local_time, moment_option
@@ -92,7 +92,8 @@ def changes(
         emit_json({"changes": documents, "has_more": has_more, **gaps})
         return
     lines_max = _DIFF_LINES_MAX if len(listed) > 1 else None
-    emit_lines(line for change in listed for line in _lines(change, names, lines_max))
+    labels = AuthorLabels(names)
+    emit_lines(line for change in listed for line in _lines(change, labels, lines_max))
     for note in _notes(found, listed, has_more=has_more):
         print_message(note)
 
@@ -125,8 +126,8 @@ def _document(change: Change, names: Mapping[str, str]) -> dict[str, Any]:
     }
 
 
-def _lines(change: Change, names: Mapping[str, str], lines_max: int | None) -> Iterator[str]:
-    author = author_label(change.get("Author", ""), change.get("AuthorName", ""), names)
+def _lines(change: Change, labels: AuthorLabels, lines_max: int | None) -> Iterator[str]:
+    author = labels.of(change.get("Author", ""), change.get("AuthorName", ""))
     subject = " ".join(filter(None, (change["Action"], change["Kind"], change["Name"])))
     if change["ID"] not in ("", change["Name"]):
         subject += f" ({change['ID']})"

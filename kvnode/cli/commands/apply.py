@@ -6,7 +6,7 @@ from typing import Annotated, Final, NoReturn
 
 import typer
 
-from kvnode.cli.authors import author_label, author_names
+from kvnode.cli.authors import AuthorLabels, author_names
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.formatting import counted_keys
 from kvnode.cli.hints import warn
@@ -112,8 +112,8 @@ def _write(cluster: ClusterAccess, saved: SavedPlan, output: Output, *, force: b
 
 async def _last_changes(
     kv: KvnodeClient, keys: Sequence[str]
-) -> tuple[dict[str, Revision], dict[str, str]]:
-    """Return the newest revision of each key that the history has, and the names of the authors."""
+) -> tuple[dict[str, Revision], AuthorLabels]:
+    """Return the newest revision of each key that the history has, and the labels of the authors."""
     revisions: dict[str, Revision] = {}
     names: dict[str, str] = {}
     with suppress(KvnodeError):  # the exit code must report the stale plan in any case
@@ -122,7 +122,7 @@ async def _last_changes(
                 revisions[key] = newest[0]
         accessors = {each.author for each in revisions.values() if not each.author_name} - {""}
         names = await author_names(kv, accessors, explains=True)
-    return revisions, names
+    return revisions, AuthorLabels(names)
 
 
 def _report_stale(
@@ -130,7 +130,7 @@ def _report_stale(
 ) -> NoReturn:
     in_place = set(error.in_place)
     keys = sorted(error.keys, key=in_place.__contains__)
-    revisions, names = cluster.call(lambda kv: _last_changes(kv, keys[:_DESCRIBED_MAX]))
+    revisions, labels = cluster.call(lambda kv: _last_changes(kv, keys[:_DESCRIBED_MAX]))
     rows = []
     for key in keys:
         last = revisions.get(key)
@@ -138,7 +138,7 @@ def _report_stale(
         drift = Drift(
             key=key,
             change="deleted" if last and not last.pair else "changed" if existed else "added",
-            author=author_label(last.author, last.author_name, names) if last else "",
+            author=labels.of(last.author, last.author_name) if last else "",
             time=last.time if last else None,
         )
         rows.append(

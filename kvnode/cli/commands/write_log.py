@@ -1,7 +1,6 @@
 """``kvnode kv log``: list the recent writes."""
 
 import sys
-from collections.abc import Mapping
 from dataclasses import asdict
 from datetime import datetime
 from functools import partial
@@ -9,7 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
-from kvnode.cli.authors import accessor_of, author_label, author_names
+from kvnode.cli.authors import AuthorLabels, accessor_of, author_names
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.keys.moments import (
     describe_reach,
@@ -65,8 +64,8 @@ def log(
     """List the recent writes under a prefix, newest first, and show how far back the history reaches.
 
     The author is a person's name with the start of the token's accessor ID. For other tokens, it is the
-    description, or the accessor ID if you may not read that. To see the values of a write, run
-    kvnode kv undo --dry-run with its index.
+    description, with the accessor ID if two look alike, or only that ID if you may not read the description.
+    To see the values of a write, run kvnode kv undo --dry-run with its index.
 
     Examples: kvnode kv log · kvnode kv log shop/ --kind delete --since 2h ·
     kvnode kv log shop/ --author Ada --since yesterday --until 9am
@@ -97,7 +96,8 @@ def log(
         emit_json(asdict(found) | times | {"writes": writes})
         return
     if found.writes:
-        rows = (_row(write, names) for write in found.writes)
+        labels = AuthorLabels(names)
+        rows = (_row(write, labels) for write in found.writes)
         emit_table(("index", "time", "author", "by", "effect", "keys"), rows)
     else:
         print_message("no writes found")
@@ -138,7 +138,7 @@ def _utc(time: datetime | None) -> str | None:
     return time.isoformat(timespec="milliseconds").replace("+00:00", "Z") if time else None
 
 
-def _row(write: Write, names: Mapping[str, str]) -> tuple[object, ...]:
+def _row(write: Write, labels: AuthorLabels) -> tuple[object, ...]:
     counts = {"created": write.created, "changed": write.changed, "deleted": write.deleted}
     effect = ", ".join(f"{name} {count}" for name, count in counts.items() if count)
     is_whole = sum(counts.values()) == len(write.names)
@@ -156,7 +156,7 @@ def _row(write: Write, names: Mapping[str, str]) -> tuple[object, ...]:
     return (
         write.index,
         local_time(write.time),
-        author_label(write.author, write.author_name or "", names) or "-",
+        labels.of(write.author, write.author_name or "") or "-",
         ",".join(write.by) or "?",
         effect,
         keys,

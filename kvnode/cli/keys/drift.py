@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Any, Final
 
-from kvnode.cli.authors import author_label, author_names
+from kvnode.cli.authors import AuthorLabels, author_names
 from kvnode.cli.keys.moments import local_time
 from kvnode.client import Drift, KvnodeClient, Plan
 
@@ -13,11 +13,8 @@ DRIFT_UNKNOWN: Final = "drift is unknown, because the cluster has no record of a
 async def with_authors(kv: KvnodeClient, plan: Plan) -> Plan:
     """Return a plan in whose drift ``author`` is the label to display."""
     accessors = {each.author for each in plan.drift if not each.author_name} - {""}
-    names = await author_names(kv, accessors, explains=True) if accessors else {}
-    drift = (
-        replace(each, author=author_label(each.author, each.author_name, names))
-        for each in plan.drift
-    )
+    labels = AuthorLabels(await author_names(kv, accessors, explains=True) if accessors else {})
+    drift = (replace(each, author=labels.of(each.author, each.author_name)) for each in plan.drift)
     return replace(plan, drift=tuple(drift))
 
 

@@ -34,6 +34,22 @@ def test_edited_policy_is_traced_and_put_back(admin):
     assert admin("changes --author tracer --since 1h").stdout == found.stdout
 
 
+def test_tokens_with_one_description_are_told_apart(admin):
+    accessors = []
+    for number, description in enumerate(("twin", "Twin", "single")):
+        create = f"acl token create --description {description} --policy-name global-management"
+        token = json.loads(admin(f"{create} -o json").stdout)
+        admin(f"kv put twins/{number} value", token=token["SecretID"])
+        admin(f"acl role create --name twins-{number}", token=token["SecretID"])
+        accessors.append(token["AccessorID"])
+    labels = [f"twin ({accessors[0]})", f"Twin ({accessors[1]})", "single"]
+
+    changes = admin("changes --kind role --name twins-").stdout
+    assert re.findall(r" by (.*)", changes) == labels[::-1]
+    rows = admin("kv log twins/").stdout.splitlines()[1:]
+    assert [re.split(r"  +", row)[2] for row in rows] == labels[::-1]
+
+
 def test_hidden_changes_are_not_reported_as_none(admin):
     secret = json.loads(admin("acl token create --service-identity web -o json").stdout)["SecretID"]
     assert "ACLs may hide changes" in admin("changes", token=secret).stderr
