@@ -113,3 +113,5 @@ class Feature(Enum):
     """The store records the keys of each apply, so that a plan detects drift."""
     PLAN_TTLS = 9
     """The writes of a saved plan may have TTLs."""
+    NAMED_WAITERS = 9
+    """The leader lists the sessions that wait for locks."""

@@ -319,7 +319,7 @@ async def test_waiter_is_named_only_with_access_to_the_key_and_the_session(virtu
 
 async def test_waiters_are_only_counted_if_their_names_exceed_a_message(servers, line, monkeypatch):
     holder, first, second = line
-    monkeypatch.setattr(queues, "ARRAY_LEN_MAX", 2)
+    monkeypatch.setattr(turns, "ARRAY_LEN_MAX", 1)
     assert await first.request("0s") == WAITING
     assert len(await servers.get(WAITERS)) == 1
     assert await second.request("0s") == WAITING

@@ -10,7 +10,7 @@ up. Consecutive unused turns therefore start a *rush*, a limited time in which t
 
 from bisect import bisect_left, insort
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial
@@ -83,15 +83,6 @@ def key_digest(key: bytes) -> bytes:
     return blake2b(key, digest_size=_DIGEST_BYTES).digest()
 
 
-def named_waiters(lengths: Sequence[tuple[bytes, int]]) -> dict[bytes, list[bytes]] | None:
-    """Return the IDs of the waiting sessions by ``key_digest``, or None if the leader only counts them."""
-    named: dict[bytes, list[bytes]] = {}
-    for name, _ in lengths:
-        if session := name[_DIGEST_BYTES:]:
-            named.setdefault(name[:_DIGEST_BYTES], []).append(session)
-    return named if named or not any(length for _, length in lengths) else None
-
-
 @dataclass(slots=True, eq=False)
 class _Place:
     session: str
@@ -129,6 +120,9 @@ class _KeyQueue:
     timer: Timer | None = None
     """Runs during a turn, a head start or a lock-delay."""
     watcher: Watcher | None = None
+
+    def waiting(self, now: float) -> list[str]:
+        return [place.session for place in self.line if now < place.absent_from]
 
     def end_turn(self) -> None:
         if self.timer is not None:
@@ -223,17 +217,14 @@ class LockQueues:
         return "" if pair is None else pair.session
 
     def lengths(self) -> list[tuple[bytes, int]]:
-        """Return the ``key_digest`` of each queue, and the number of sessions that are waiting in it.
+        """Return the ``key_digest`` of each queue, and the number of sessions that are waiting in it."""
+        now = self._node.scheduler.time()
+        return [(queue.digest, len(queue.waiting(now))) for queue in self._queues.values()]
 
-        If all fit into one message, each of those sessions adds a pair: the digest followed by its ID,
-        and 0. Release 0.10.0 sends no such pairs, and ignores them because they match no digest.
-        """
-        now, counts, names = self._node.scheduler.time(), [], []
-        for queue in self._queues.values():
-            waiting = [place.session for place in queue.line if now < place.absent_from]
-            counts.append((queue.digest, len(waiting)))
-            names += [(queue.digest + session.encode(), 0) for session in waiting]
-        return counts + names if len(counts) + len(names) <= ARRAY_LEN_MAX else counts
+    def sessions(self) -> list[tuple[bytes, str]]:
+        """Return a queue's ``key_digest`` and a session's ID for each waiter, in the order of arrival."""
+        now = self._node.scheduler.time()
+        return [(each.digest, name) for each in self._queues.values() for name in each.waiting(now)]
 
     # -- events -----------------------------------------------------------------------------------
 

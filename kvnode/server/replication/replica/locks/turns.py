@@ -1,6 +1,6 @@
 """Connects the requests that wait on this node with the leader's queues.
 
-Both peer methods respond immediately, so a waiter occupies none of the requests that two nodes can have
+The peer methods respond immediately, so a waiter occupies none of the requests that two nodes can have
 pending. Renewals and writes need those.
 """
 
@@ -9,8 +9,10 @@ from dataclasses import dataclass
 from typing import Annotated, Final
 
 from kvnode.errors import KvnodeError, Overloaded
+from kvnode.server.core.features import Feature
 from kvnode.server.core.raft.types import NodeId
-from kvnode.server.replication.ports import Done
+from kvnode.server.core.wire_limits import ARRAY_LEN_MAX
+from kvnode.server.replication.ports import Done, Hello
 from kvnode.server.replication.replica.locks.queues import (
     TURN_S,
     Join,
@@ -41,6 +43,13 @@ _JOIN: Final = PeerMethod(
 _WAKE: Final = PeerMethod("wake_lock_waiter", Audience.MEMBERS, Wake, bool)
 _LENGTHS: Final = PeerMethod(
     "lock_queue_lengths", Audience.MEMBERS_OF_LEADER, None, array_of(tuple_of(bytes, int), 0)
+)
+_SESSIONS: Final = PeerMethod(
+    "lock_queue_sessions",
+    Audience.MEMBERS_OF_LEADER,
+    None,
+    array_of(tuple_of(bytes, str), 0),
+    feature=Feature.NAMED_WAITERS,
 )
 
 
@@ -76,6 +85,7 @@ class LockTurns:
         )
         node.serve(_WAKE, lambda _peer, wake, done: done(self._deliver(wake), None))
         node.serve(_LENGTHS, lambda _peer, _request, done: done(queues.lengths(), None))
+        node.serve(_SESSIONS, self._serve_sessions)
 
     def join(
         self, request: Join, done: Callable[[QueueStatus], None], on_woken: Callable[[], None]
@@ -102,11 +112,24 @@ class LockTurns:
         """Fetch ``LockQueues.lengths`` from the leader. The result is None if that fails."""
         self._call(self._node.raft.leader_id, _LENGTHS, None, lambda found, _: done(found, None))
 
+    def sessions(self, done: Done[Sequence[tuple[bytes, str]]]) -> None:
+        """Fetch ``LockQueues.sessions`` from the leader. The result is None if that fails."""
+        self._call(self._node.raft.leader_id, _SESSIONS, None, lambda found, _: done(found, None))
+
     def reset(self, _leader: NodeId | None = None) -> None:
         """Drop all places and end all waits, because the leader or the whole state has changed."""
         self.queues.clear()
         for name in list(self._waiters):
             self._end_wait(name, QueueStatus.WAITING)
+
+    def _serve_sessions(
+        self, _peer: Hello, _request: None, done: Done[Sequence[tuple[bytes, str]]]
+    ) -> None:
+        sessions = self.queues.sessions()
+        if len(sessions) > ARRAY_LEN_MAX:
+            done(None, Overloaded("too many sessions wait for locks to list them in one message"))
+        else:
+            done(sessions, None)
 
     def _deliver(self, wake: Wake) -> bool:
         status = QueueStatus.TURN if wake.is_turn else QueueStatus.WAITING

@@ -47,7 +47,7 @@ from kvnode.server.core.store.encoding.records import (
     key_range,
 )
 from kvnode.server.core.store.view import View
-from kvnode.server.replication.replica.locks.queues import key_digest, named_waiters
+from kvnode.server.replication.replica.locks.queues import key_digest
 
 NAMES_MAX: Final = 200
 """Keys or permissions per request."""
@@ -189,25 +189,28 @@ def lock_waiters(request: Request) -> ReplicaCall:
     """List the sessions in the queues of held locks, or null if unknown (internal to the web UI)."""
     options = request.options.validated()
 
-    def each(named: dict[bytes, list[bytes]], view: View) -> _Summary:
+    def each(sessions: Sequence[tuple[bytes, str]], view: View) -> _Summary:
+        named: dict[bytes, list[str]] = {}
+        for digest, session in sessions:
+            named.setdefault(digest, []).append(session)
         for lock in view.each_lock():
             yield None
             if lock is not None:
                 key = lock[1].decode(errors="replace")
                 for session in named.get(key_digest(lock[1]), ()):
-                    is_visible = view.get(SESSIONS + session) is not None
-                    yield {"Key": key, "Session": session.decode()} if is_visible else None
+                    is_visible = view.get(SESSIONS + session.encode()) is not None
+                    yield {"Key": key, "Session": session} if is_visible else None
 
-    def read(lengths: Sequence[tuple[bytes, int]] | None) -> Read:
-        if lengths is None or (named := named_waiters(lengths)) is None:
+    def read(sessions: Sequence[tuple[bytes, str]] | None) -> Read:
+        if sessions is None:
             return Read(options, lambda *_: Response(200, JSON_TYPE, b"null"))
         document = Document(
-            ("lock-waiters", key_digest(repr(named).encode())),
-            lambda view: (view.meta.kv_index, Items(each(named, view))),
+            ("lock-waiters", key_digest(repr(sessions).encode())),
+            lambda view: (view.meta.kv_index, Items(each(sessions, view))),
         )
         return Read(options, lambda *_: Listing(document))
 
-    return ReplicaCall(lambda replica, done: replica.lock_turns.lengths(done), read)
+    return ReplicaCall(lambda replica, done: replica.lock_turns.sessions(done), read)
 
 
 def full_quotas(request: Request) -> Read:
