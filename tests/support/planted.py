@@ -11,21 +11,19 @@ from typing import Any
 import pytest
 
 
-def _source_of(target: Any, correct: str) -> str:
-    """Return the source of a function or property, which must contain ``correct`` once."""
-    function = getattr(target, "fget", target)
-    source = inspect.getsource(function)
-    assert source.count(correct) == 1, f"{function.__qualname__} must contain {correct!r} once"
-    return source
-
-
 def rewriting(target: Any, correct: str, wrong: str) -> Callable[[], Any]:
-    """Return a patch that replaces one piece of the source of a function or property."""
+    """Return a patch that replaces one piece of the source of a function or property.
+
+    The piece is checked now, so that CI notices an outdated one in a test that it only collects.
+    """
+    function = getattr(target, "fget", target)
+    if inspect.isfunction(function):  # unless it is compiled
+        count = inspect.getsource(function).count(correct)
+        assert count == 1, f"{function.__qualname__} must contain {correct!r} once"
 
     @contextmanager
     def patch() -> Iterator[None]:
-        function = getattr(target, "fget", target)
-        source, original = _source_of(target, correct), function.__code__
+        source, original = inspect.getsource(function), function.__code__
         # The enclosing class lets a method call ``super()``.
         source = "class _:\n" + textwrap.indent(source.replace(correct, wrong), " ")
         code = compile(source, "<planted bug>", "exec")
@@ -48,19 +46,18 @@ def fails_with(
 ) -> Any:
     """Run the decorated test again with a bug planted by ``rewriting``, and require that it fails.
 
-    Only the release gate makes that second run. CI checks that the function still contains ``correct``.
+    Only the release gate makes that second run.
     """
+    plant = rewriting(function, correct, wrong)
 
     def decorate(test: Callable[..., None]) -> Any:
         @wraps(test)
         def run(*, is_planted: bool, **fixtures: Any) -> None:
             if is_planted:
-                with rewriting(function, correct, wrong)(), pytest.raises(error) as failure:
+                with plant(), pytest.raises(error) as failure:
                     test(**fixtures)
                 print(f"detected: {failure.value!r:.200}")
             else:
-                if inspect.isfunction(getattr(function, "fget", function)):  # unless it is compiled
-                    _source_of(function, correct)
                 test(**fixtures)
 
         flag = inspect.Parameter("is_planted", inspect.Parameter.KEYWORD_ONLY)

@@ -167,7 +167,7 @@ def test_node_without_a_state_restarts_with_its_log_and_vote() -> None:
 
 
 @pytest.mark.gate
-@fails_with(recovery.recover, "engines.adopt_next()", "pass", CorruptLog)
+@fails_with(recovery._reconcile, "engines.adopt_next()", "pass", CorruptLog)
 def test_power_loss_after_any_job_of_the_installation_is_recovered() -> None:
     for jobs in count(1):
         cluster, leader, late = nearly_full()
