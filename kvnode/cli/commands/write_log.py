@@ -64,8 +64,8 @@ def log(
     """List the recent writes under a prefix, newest first, and show how far back the history reaches.
 
     The author is a person's name with the start of the token's accessor ID. For other tokens, it is the
-    description, with the accessor ID if two look alike, or only that ID if you may not read the description.
-    To see the values of a write, run kvnode kv undo --dry-run with its index.
+    description. The accessor ID is added if two tokens have the same description, and is shown alone if you
+    may not read the description. To see the values of a write, run kvnode kv undo --dry-run with its index.
 
     Examples: kvnode kv log · kvnode kv log shop/ --kind delete --since 2h ·
     kvnode kv log shop/ --author Ada --since yesterday --until 9am

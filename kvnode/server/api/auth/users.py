@@ -13,7 +13,7 @@ _CREDENTIAL_DIGITS: Final = 12
 
 
 def token_of(access: AccessControl | None, secret: str) -> Token | None:
-    """Return the valid token that a request has sent. The anonymous token is no user."""
+    """Return the valid token that has this secret, or None. An empty secret does not identify a user."""
     return access.find_token(secret) if access is not None and secret else None
 
 
